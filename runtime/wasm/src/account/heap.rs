@@ -2,6 +2,10 @@
 //!
 //! [`CountingAllocator`] stores a tag behind each allocation: that of the [`Heap`] which the allocating thread had
 //! entered. Freeing credits the same heap, on whichever thread it happens.
+//!
+//! A thread sums up its changes of the heap that it has entered, and adds them to the shared counter when they reach
+//! [`BATCH_BYTES`] or it leaves the heap. The functions that do so are never inlined: a guest's stack moves between
+//! threads, and a caller must not keep the address of another thread's variables.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -17,6 +21,10 @@ const UNCOUNTED: Tag = 0;
 const INDEX_BITS: u32 = 18;
 /// A counter has its number of bytes in so many low bits, and its generation in the others.
 const BYTES_BITS: u32 = u64::BITS - (Tag::BITS - INDEX_BITS);
+/// The most bytes by which a thread is ahead of a counter.
+const BATCH_BYTES: u64 = 4 << 10;
+/// The bytes of an empty heap's counter. It falls below them if a block is freed before another thread has added it.
+const BIAS: u64 = 1 << 32;
 
 /// Allocations may outlive their heap. Its counter then gets the next generation, which their tags do not match.
 static COUNTERS: [AtomicU64; 1 << INDEX_BITS] = [const { AtomicU64::new(0) }; 1 << INDEX_BITS];
@@ -25,6 +33,8 @@ static UNUSED: Mutex<(Vec<Tag>, Tag)> = Mutex::new((Vec::new(), 1));
 
 thread_local! {
     static CURRENT: Cell<Tag> = const { Cell::new(UNCOUNTED) };
+    /// The change of the current heap that its counter does not have yet.
+    static BATCH: Cell<i64> = const { Cell::new(0) };
 }
 
 fn counter(tag: Tag) -> Option<&'static AtomicU64> {
@@ -33,17 +43,38 @@ fn counter(tag: Tag) -> Option<&'static AtomicU64> {
 
 /// The value of a tag's counter without any bytes.
 fn zero(tag: Tag) -> u64 {
-    u64::from(tag >> INDEX_BITS) << BYTES_BITS
+    (u64::from(tag >> INDEX_BITS) << BYTES_BITS) + BIAS
 }
 
 #[inline]
 fn count(tag: Tag, allocated: usize, freed: usize) {
-    let Some(counter) = counter(tag) else { return };
+    if tag == UNCOUNTED {
+        return;
+    }
+    let mut change = allocated as i64 - freed as i64;
+    if tag == CURRENT.get() {
+        change += BATCH.take();
+        if change.unsigned_abs() < BATCH_BYTES {
+            return BATCH.set(change);
+        }
+    }
+    add_to_counter(tag, change);
+}
+
+fn add_to_counter(tag: Tag, change: i64) {
+    let Some(counter) = counter(tag).filter(|_| change != 0) else { return };
     // This fails if the heap no longer exists.
     let _ = counter.fetch_update(Relaxed, Relaxed, |value| {
-        let bytes = value.checked_sub(zero(tag)).filter(|bytes| bytes >> BYTES_BITS == 0)?;
-        Some(zero(tag) + (bytes + allocated as u64).saturating_sub(freed as u64))
+        (value >> BYTES_BITS == u64::from(tag >> INDEX_BITS)).then(|| value.wrapping_add_signed(change))
     });
+}
+
+/// Charges another heap for this thread's allocations; returns the tag of the previous one.
+#[inline(never)]
+fn enter(tag: Tag) -> Tag {
+    let previous = CURRENT.replace(tag);
+    add_to_counter(previous, BATCH.take());
+    previous
 }
 
 /// The allocations that were made for one owner and have not been freed.
@@ -55,13 +86,19 @@ impl Heap {
     pub(crate) fn new() -> Self {
         let (reusable, next) = &mut *UNUSED.lock();
         let fresh = || (*next < 1 << INDEX_BITS).then(|| std::mem::replace(next, *next + 1));
-        Self(reusable.pop().or_else(fresh).unwrap_or(UNCOUNTED))
+        let tag = reusable.pop().or_else(fresh).unwrap_or(UNCOUNTED);
+        if let Some(counter) = counter(tag) {
+            counter.store(zero(tag), Relaxed);
+        }
+        Self(tag)
     }
 
-    /// Its size in bytes.
-    #[inline]
+    /// Its size in bytes, without the batches of other threads.
+    #[inline(never)]
     pub(crate) fn bytes(&self) -> u64 {
-        counter(self.0).map_or(0, |counter| counter.load(Relaxed) - zero(self.0))
+        let batch = if CURRENT.get() == self.0 { BATCH.get() } else { 0 };
+        let value = counter(self.0).map_or(0, |counter| counter.load(Relaxed));
+        value.wrapping_add_signed(batch).saturating_sub(zero(self.0))
     }
 
     /// Its owner, for [`Owner::run`].
@@ -98,10 +135,10 @@ impl Owner {
         struct OwnerGuard(Tag);
         impl Drop for OwnerGuard {
             fn drop(&mut self) {
-                CURRENT.set(self.0);
+                enter(self.0);
             }
         }
-        let _restore = OwnerGuard(CURRENT.replace(self.0));
+        let _restore = OwnerGuard(enter(self.0));
         work()
     }
 
@@ -150,21 +187,21 @@ unsafe fn adopt(block: *mut u8, size: usize, tag: Tag, freed: usize) -> *mut u8 
 // bytes, and is returned to it with that same layout. Nothing here allocates or unwinds.
 #[allow(unsafe_code, reason = "an allocator works with raw memory")]
 unsafe impl<A: GlobalAlloc> GlobalAlloc for CountingAllocator<A> {
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some(whole) = tagged(layout.size(), layout.align()) else { return std::ptr::null_mut() };
         // SAFETY: `whole` is not empty, and has room for the tag.
         unsafe { adopt(self.0.alloc(whole), layout.size(), CURRENT.get(), 0) }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let Some(whole) = tagged(layout.size(), layout.align()) else { return std::ptr::null_mut() };
         // SAFETY: as in `alloc`.
         unsafe { adopt(self.0.alloc_zeroed(whole), layout.size(), CURRENT.get(), 0) }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the block was allocated here with this layout, so `tagged` accepted it and the tag was written.
         unsafe {
@@ -175,7 +212,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for CountingAllocator<A> {
     }
 
     /// The block keeps its owner: a guest's call that grows a shared buffer of the node is not charged for it.
-    #[inline]
+    #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let Some(resized) = tagged(size, layout.align()) else { return std::ptr::null_mut() };
         // SAFETY: as in `dealloc` for the old block, and as in `alloc` for the new one.
@@ -215,5 +252,27 @@ mod tests {
         let _held: Vec<_> = heaps.iter().map(|heap| heap.owner().run(|| vec![1_u8; 5000])).collect();
         drop(survivor);
         assert!(heaps.iter().all(|heap| heap.bytes() == 5000));
+    }
+
+    #[test]
+    fn a_batch_is_exact_for_its_thread_and_bounded_for_the_others() {
+        fn elsewhere<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+            // `Owner::run` would add the batch to the counter.
+            let tag = CURRENT.replace(UNCOUNTED);
+            let result = std::thread::scope(|scope| scope.spawn(work).join().unwrap());
+            CURRENT.set(tag);
+            result
+        }
+        let heap = Heap::new();
+        heap.owner().run(|| {
+            let early = std::hint::black_box(vec![1_u8; 100]);
+            assert_eq!(heap.bytes(), 100);
+            elsewhere(move || drop(early));
+            assert_eq!((heap.bytes(), elsewhere(|| heap.bytes())), (0, 0));
+            let _held = std::hint::black_box([(); 100].map(|()| vec![1_u8; 100]));
+            assert_eq!(heap.bytes(), 10_000);
+            assert!(elsewhere(|| heap.bytes()) > 10_000 - BATCH_BYTES);
+        });
+        assert_eq!(heap.bytes(), 0);
     }
 }
