@@ -25,6 +25,9 @@ pub const FUEL_YIELD_INTERVAL: u64 = if IS_INTERPRETED { 32_000 } else { 1_000_0
 /// The most frames of a backtrace or a profile's sample; those nearest to the root are left out.
 const MAX_FRAMES: usize = 128;
 
+/// How much of a pooled stack stays in memory: what an ordinary request uses.
+const KEPT_STACK_BYTES: usize = 16 << 10;
+
 /// Which engine a module runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EngineClass {
@@ -105,10 +108,12 @@ fn pool(layout: &Layout) -> PoolingAllocationConfig {
         .table_elements(200_000)
         .max_core_instance_size(8 << 20)
         .max_component_instance_size(8 << 20)
-        .max_memory_size(usize::try_from(4_u64 << 30).unwrap_or(usize::MAX))
+        .max_memory_size(usize::try_from(layout.reservation().min(4 << 30)).unwrap_or(usize::MAX))
         .max_unused_warm_slots(64);
     let kept = usize::try_from(layout.kept_per_handler).unwrap_or(0);
-    pool.linear_memory_keep_resident(kept).table_keep_resident(kept / 8).async_stack_keep_resident(kept / 8);
+    pool.linear_memory_keep_resident(kept)
+        .table_keep_resident(kept / 8)
+        .async_stack_keep_resident(kept.min(KEPT_STACK_BYTES));
     // Where the kernel can list the changed pages, only those are reset.
     pool.pagemap_scan(crate::system::pagemap_scan());
     pool
@@ -116,7 +121,7 @@ fn pool(layout: &Layout) -> PoolingAllocationConfig {
 
 /// An engine with a pool; `None` if the address space is too small for one: a pooled memory cannot outgrow its slot.
 fn pooled(class: EngineClass) -> Option<Engine> {
-    let layout = Some(Layout::of_this_process()).filter(|layout| layout.bounded.is_none())?;
+    let layout = Some(Layout::of_this_process()).filter(|layout| layout.is_pooled)?;
     let pool = InstanceAllocationStrategy::Pooling(pool(&layout));
     // Zeroing a stack returns most of its pages to the kernel.
     let engine = Engine::new(config(class).async_stack_zeroing(true).allocation_strategy(pool));

@@ -19,8 +19,11 @@ const MAX_COMMANDS: u64 = 25_000;
 const OWN_ADDRESS_SPACE: u64 = 2 * GIB + 256 * MIB;
 /// The reservation of a memory in a 32-bit process. It is fixed, so that all such nodes run the same code.
 pub(crate) const RESERVATION_32_BITS: u64 = 4 * MIB;
-/// The most bytes that a slot of the pool keeps.
+/// The least and the most bytes that a slot of the pool keeps. A request changes too many pages for fewer to help.
+const MIN_KEPT: u64 = 48 << 10;
 const MAX_KEPT: u64 = 256 << 10;
+/// How many memories a handler may take: two in each of the two pools, and one for baseline code.
+const MEMORIES_PER_POOLED_HANDLER: u64 = 5;
 /// The address space of an instance besides its memory: its stack, and guard pages.
 const STACK: u64 = 3 * MIB;
 /// The memory maps of the process without guests, of a handler's slots in both pools, and of a command.
@@ -37,6 +40,8 @@ pub(crate) struct Layout {
     pub handlers: u64,
     /// How many commands fit into the rest of the address space.
     pub commands: u64,
+    /// Whether the instances of handlers come from pools.
+    pub is_pooled: bool,
     /// The bytes of an ended handler's memory that its slot in the pool keeps. No account has them, so all slots together
     /// keep only a small part of the machine's memory.
     pub kept_per_handler: u64,
@@ -68,10 +73,9 @@ impl Layout {
         if address_space >= LARGE_ADDRESS_SPACE {
             // Each of the two pools has two memories for each handler.
             let memories = (address_space - address_space / 16) / (4 * GIB + 64 * MIB + STACK);
-            // Tables and stacks keep an eighth of it, in whole pages.
-            let kept_per_handler = (memory / 128 / handlers).min(MAX_KEPT) / (32 << 10) * (32 << 10);
             return Self {
-                kept_per_handler,
+                is_pooled: true,
+                kept_per_handler: affordable_kept(memory, handlers),
                 bounded: None,
                 handlers,
                 commands: (memories - 4 * handlers).min(MAX_COMMANDS),
@@ -82,7 +86,23 @@ impl Layout {
         // An eighth is kept for memories that have outgrown their reservation.
         let total = address_space / 8;
         let usable = address_space - total - OWN_ADDRESS_SPACE.min(address_space * 3 / 4);
-        Self::within(usable, Bounded { reservation, growth, total }, handlers)
+        let layout = Self::within(usable, Bounded { reservation, growth, total }, handlers);
+        // A pooled memory cannot outgrow its reservation, but such a machine has no room to copy a full one either.
+        if (1..=2 * reservation).contains(&memory) { layout.with_pools(memory) } else { layout }
+    }
+
+    /// The same address space with pools, which reserve all their slots at once.
+    fn with_pools(self, memory: u64) -> Self {
+        let instances = self.handlers + self.commands;
+        let handlers = self.handlers.min(instances / 8).max(1);
+        let commands = instances.saturating_sub(MEMORIES_PER_POOLED_HANDLER * handlers);
+        Self {
+            handlers,
+            commands,
+            is_pooled: true,
+            kept_per_handler: affordable_kept(memory, handlers),
+            ..self
+        }
     }
 
     /// The layout for a 32-bit process, whose address space is hardly larger than its memory. A quarter is for the node's
@@ -98,7 +118,7 @@ impl Layout {
         let instances = usable / (bounded.reservation + STACK);
         let handlers = handlers.min(instances / 4).max(1);
         let commands = instances.saturating_sub(handlers).min(MAX_COMMANDS);
-        Self { bounded: Some(bounded), handlers, commands, kept_per_handler: 0 }
+        Self { bounded: Some(bounded), handlers, commands, is_pooled: false, kept_per_handler: 0 }
     }
 
     /// The size up to which a memory can grow in place.
@@ -124,7 +144,14 @@ impl Layout {
 
 /// How many instances of handlers the machine's memory and its limit of memory maps allow.
 fn affordable_handlers(memory: u64, maps: u64) -> u64 {
-    (memory / MIB).min(maps / 64).clamp(32, MAX_HANDLERS)
+    let by_memory = (memory / MIB).min(128).max(memory / (2 * MIB));
+    by_memory.min(maps / 64).clamp(32, MAX_HANDLERS)
+}
+
+/// How many bytes each slot of a pool may keep, in whole pages of up to 16 KiB.
+fn affordable_kept(memory: u64, handlers: u64) -> u64 {
+    let kept = (memory / 32 / handlers).min(MAX_KEPT) / (16 << 10) * (16 << 10);
+    if kept < MIN_KEPT { 0 } else { kept }
 }
 
 #[cfg(test)]
@@ -148,6 +175,7 @@ mod tests {
             (1 << 47, 24 * GIB, u64::MAX, 1_000, 25_000),
             (1 << 47, 64 * MIB, u64::MAX, 64, 25_000),
             (512 * GIB, 4 * GIB, 256 * MIB, 440, 1_322),
+            (512 * GIB, 512 * MIB, 256 * MIB, 220, 662),
             (4 * GIB, 512 * MIB, 8 * MIB, 29, 87),
         ] {
             let layout = Layout::plan(address_space, memory, 65_530);
@@ -156,6 +184,22 @@ mod tests {
                 (layout.reservation(), layout.handlers, layout.commands),
                 (reservation, handlers, commands)
             );
+        }
+    }
+
+    #[test]
+    fn a_machine_has_pools_unless_a_memory_could_outgrow_its_slot_and_keeps_the_pages_that_it_can_afford() {
+        for (address_space, memory, is_pooled, kept_kib) in [
+            (1 << 47, 128 * MIB, true, 0),
+            (1 << 47, 512 * MIB, true, 64),
+            (1 << 47, 24 * GIB, true, 256),
+            (512 * GIB, 230 * MIB, true, 48),
+            (512 * GIB, 512 * MIB, true, 64),
+            (512 * GIB, GIB, false, 0),
+            (4 * GIB, 64 * MIB, false, 0),
+        ] {
+            let layout = Layout::plan(address_space, memory, 65_530);
+            assert_eq!((layout.is_pooled, layout.kept_per_handler >> 10), (is_pooled, kept_kib), "{memory}");
         }
     }
 }
