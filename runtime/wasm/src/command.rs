@@ -66,7 +66,7 @@ pub(crate) async fn call(
 ) -> Termination {
     let call = async {
         let account = InstanceAccount::command(&container.account, launch.descriptors())?;
-        let wasi = launch.wasi(container, &account, streams).await?;
+        let wasi = launch.wasi(container, &account, streams);
         execute(pre, InstanceContext { container, launch, account, wasi }).await
     };
     // A panic of the host must end the container, not leave it in the running state.
@@ -102,11 +102,8 @@ fn limited_store<T: Accounted>(
     Ok(store)
 }
 
-async fn core(
-    pre: &wasmtime::InstancePre<CoreGuest>,
-    mut start: InstanceContext<'_>,
-) -> wasmtime::Result<()> {
-    let mut wasi = start.wasi.build_p1();
+async fn core(pre: &wasmtime::InstancePre<CoreGuest>, start: InstanceContext<'_>) -> wasmtime::Result<()> {
+    let mut wasi = start.launch.core_wasi(start.wasi).await?;
     let files = CoreFiles::new(&mut wasi, &start.launch.volumes);
     let guest = CoreGuest { wasi, files, account: start.account };
     let mut store = limited_store(pre.module().engine(), guest, start.container)?;

@@ -70,16 +70,13 @@ impl Instantiator {
     }
 
     /// What an instance is created from: it has no input, and writes to the container's log.
-    ///
-    /// # Errors
-    /// When a directory cannot be opened.
-    pub(crate) async fn start<'a>(
+    pub(crate) fn start<'a>(
         &'a self,
         launch: &'a Arc<Launch>,
         account: InstanceAccount,
-    ) -> wasmtime::Result<InstanceContext<'a>> {
-        let wasi = launch.wasi(&self.container, &account, self.container.streams(Stdin::closed())).await?;
-        Ok(InstanceContext { container: &self.container, launch, account, wasi })
+    ) -> InstanceContext<'a> {
+        let wasi = launch.wasi(&self.container, &account, self.container.streams(Stdin::closed()));
+        InstanceContext { container: &self.container, launch, account, wasi }
     }
 
     /// A new instance, as soon as one fits. The caller runs this and its calls inside a [`crate::cpu::CpuMetered`].
@@ -90,7 +87,7 @@ impl Instantiator {
         let launch = self.launch().await?;
         let account = self.wait_for_room(&launch).await;
         let Some(pre) = &self.program.fastest().pre else { wasmtime::bail!("the module is not a component") };
-        let mut store = self.start(&launch, account).await?.into_store(pre.engine())?;
+        let mut store = self.start(&launch, account).into_store(pre.engine())?;
         let instance = pre.instantiate_async(&mut store).await?;
         store.data_mut().account.started();
         Ok((store, instance))

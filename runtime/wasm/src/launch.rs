@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use sampan_cri::ContainerConfig;
 use wasmtime_wasi::cli::StdoutStream;
+use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 
@@ -31,7 +32,7 @@ pub(crate) struct Launch {
     /// The number of the program in its container.
     pub number: u32,
     arguments: Vec<String>,
-    environment: Vec<(String, String)>,
+    environment: Arc<[(String, String)]>,
     working_dir: String,
     /// The container's files on disk.
     pub files: MaterialisedFiles,
@@ -74,7 +75,7 @@ impl Launch {
         Self {
             number: MAIN,
             arguments: arguments(config, image),
-            environment,
+            environment: environment.into(),
             working_dir,
             files,
             volumes,
@@ -86,13 +87,13 @@ impl Launch {
     /// The same for another command in the same container; `variables` are added to the environment.
     #[must_use]
     pub(crate) fn of_command(&self, arguments: Vec<String>, variables: Vec<(String, String)>) -> Self {
-        let mut environment = self.environment.clone();
+        let mut environment = self.environment.to_vec();
         environment.retain(|(name, _)| !variables.iter().any(|(other, _)| other == name));
         environment.extend(variables);
         Self {
             number: self.number,
             arguments,
-            environment,
+            environment: environment.into(),
             working_dir: self.working_dir.clone(),
             files: self.files.clone(),
             volumes: self.volumes.clone(),
@@ -107,7 +108,7 @@ impl Launch {
     }
 
     /// The environment variables.
-    pub(crate) fn environment(&self) -> &[(String, String)] {
+    pub(crate) fn environment(&self) -> &Arc<[(String, String)]> {
         &self.environment
     }
 
@@ -136,20 +137,16 @@ impl Launch {
         self.threads.run(move || work(&launch)).await
     }
 
-    /// A fresh WASI context.
-    ///
-    /// # Errors
-    /// When a directory cannot be opened.
-    pub(crate) async fn wasi(
+    /// A fresh WASI context, without environment and directories: a component gets those when it asks for them.
+    pub(crate) fn wasi(
         &self,
         container: &Container,
         account: &InstanceAccount,
         streams: Stdio,
-    ) -> wasmtime::Result<WasiCtxBuilder> {
+    ) -> WasiCtxBuilder {
         let mut builder = WasiCtxBuilder::new();
         builder
             .args(&self.arguments)
-            .envs(&self.environment)
             .max_random_size(
                 wasmtime_wasi::random::DEFAULT_MAX_SIZE.min(container.account.node().largest_copy() as u64),
             )
@@ -165,12 +162,31 @@ impl Launch {
             grants.as_ref().is_none_or(|grants| grants.allows_socket(address, use_))
         };
         container.net.configure(&mut builder, account.connection_gate(), is_granted);
+        builder
+    }
+
+    /// Runs blocking work that opens its preopened directories.
+    pub(crate) async fn open_directories<T: Send + 'static>(
+        self: &Arc<Self>,
+        open: impl FnOnce(&[Preopen]) -> wasmtime::Result<T> + Send + 'static,
+    ) -> wasmtime::Result<T> {
         // Waiting for a thread would take a good part of a request's time.
         if self.volumes.iter().all(|volume| volume.is_local()) {
-            return preopen(builder, &self.files.preopens);
+            return open(&self.files.preopens);
         }
-        let directories = self.files.preopens.clone();
-        Box::pin(self.threads.run(move || Ok(preopen(builder, &directories)))).await?
+        Box::pin(self.blocking(|launch| Ok(open(&launch.files.preopens)))).await?
+    }
+
+    /// Completes a context for a core module, which gets its environment and directories from wasmtime.
+    ///
+    /// # Errors
+    /// When a directory cannot be opened.
+    pub(crate) async fn core_wasi(
+        self: &Arc<Self>,
+        mut builder: WasiCtxBuilder,
+    ) -> wasmtime::Result<WasiP1Ctx> {
+        builder.envs(&self.environment);
+        Ok(self.open_directories(|directories| preopen(builder, directories)).await?.build_p1())
     }
 }
 

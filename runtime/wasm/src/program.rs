@@ -237,8 +237,22 @@ fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Li
     }
     net::add_to_linker(&mut linker)?;
     files::add_to_linker(linker.allow_shadowing(true))?;
+    define_environment(&mut linker, net::P2_VERSION)?;
+    if engine.get_concurrency_support() {
+        define_environment(&mut linker, net::P3_VERSION)?;
+    }
     linker.allow_shadowing(false);
     Ok(linker)
+}
+
+/// Lets instances read their container's environment, of which wasmtime's function would need a copy for each.
+fn define_environment(linker: &mut component::Linker<Guest>, version: &str) -> wasmtime::Result<()> {
+    linker.instance(&format!("wasi:cli/environment@{version}"))?.func_wrap(
+        "get-environment",
+        |store: wasmtime::StoreContextMut<'_, Guest>, (): ()| {
+            Ok((store.data().launch.environment().clone(),))
+        },
+    )
 }
 
 fn core_linker(engine: &wasmtime::Engine) -> wasmtime::Result<wasmtime::Linker<CoreGuest>> {

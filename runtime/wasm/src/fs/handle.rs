@@ -160,6 +160,11 @@ impl Handle {
             let read = || read_into_vec(most, |buffer| (&*self.file).read(buffer));
             return self.when_ready(Interest::READABLE, read).await;
         }
+        // A guest that never waits must still give up its thread.
+        tokio::task::coop::consume_budget().await;
+        if let Some(bytes) = self.read_cached(offset, most) {
+            return Ok(bytes);
+        }
         loop {
             match self.run(move |file| read_into_vec(most, |buffer| file.read_at(buffer, offset))).await {
                 Err(error) if is_transient(&error) => tokio::time::sleep(RETRY).await,
@@ -319,7 +324,10 @@ pub(super) fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
-fn read_into_vec(most: usize, read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> io::Result<Vec<u8>> {
+pub(super) fn read_into_vec(
+    most: usize,
+    read: impl FnOnce(&mut [u8]) -> io::Result<usize>,
+) -> io::Result<Vec<u8>> {
     let mut buffer = vec![0; most];
     let count = read(&mut buffer)?;
     buffer.truncate(count);

@@ -9,8 +9,9 @@
 //! copy that is written back when the container ends).
 //!
 //! Guests ([`wasi`]) and the host's interfaces ([`inside`]) use files through a [`Handle`], which counts what they write,
-//! and blocks only the container's own [`threads`].
+//! and blocks only the container's own [`threads`]. What is [`cached`] needs none.
 
+mod cached;
 mod etc;
 mod handle;
 pub(crate) mod inside;

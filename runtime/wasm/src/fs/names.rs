@@ -49,9 +49,17 @@ impl Handle {
         flags: OpenFlags,
     ) -> io::Result<Self> {
         let path: Arc<Path> = Path::new(&path).into();
+        // A guest that never waits must still give up its thread.
+        tokio::task::coop::consume_budget().await;
         loop {
             let path = path.clone();
-            match self.run(move |directory| directory.open(&path, flags)).await {
+            // A write may hold the lock of a volume's size while it waits for the disk.
+            let opened = if !flags.writes() && !self.is_counted() && self.is_cached(&path, flags.links())? {
+                self.open(&path, flags)
+            } else {
+                self.run(move |directory| directory.open(&path, flags)).await
+            };
+            match opened {
                 Err(error) if is_transient(&error) => tokio::time::sleep(RETRY).await,
                 result => return result,
             }
@@ -68,7 +76,7 @@ impl Handle {
             self.check_changeable()?;
         }
         // The kernel's truncation would not tell how much it has freed.
-        let is_counted = self.volume.quota.is_some() || !self.volume.single_files.is_empty();
+        let is_counted = self.is_counted();
         let ((read, write), mut options) = (flags.access(), OpenOptions::new());
         options
             .read(read)
@@ -141,6 +149,11 @@ impl Handle {
                 .is_ok_and(|new| (new.dev(), new.ino()) != (old.dev(), old.ino()))
         };
         to.remove_name(new_path, is_replaced, || fs::rename(self, path, to, new_path))
+    }
+
+    /// Whether files in this directory may count towards the size of a volume.
+    fn is_counted(&self) -> bool {
+        self.volume.quota.is_some() || !self.volume.single_files.is_empty()
     }
 
     fn change(&self) -> Option<Change<'_>> {

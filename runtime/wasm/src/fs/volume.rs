@@ -56,7 +56,7 @@ pub(crate) struct Volume {
     pub(super) single_files: Vec<(FileId, Arc<Quota>)>,
     /// Its path on the node, without links.
     path: Arc<Path>,
-    is_in_memory: bool,
+    pub(super) is_in_memory: bool,
     node: Arc<Volumes>,
     writer: Arc<dyn Writer>,
     reported_at: Mutex<Option<Instant>>,

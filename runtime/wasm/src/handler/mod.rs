@@ -6,7 +6,8 @@
 //! - [`direct`] takes requests from this process without a connection;
 //! - [`router`] passes a request to a component: to its [`pool`] of instances, or to a command run by [`wagi`];
 //! - [`wait_queue`] holds the requests for which no instance fits, and [`exchange`] notices that a client has left;
-//! - [`serial`] runs guests without asynchronous functions, also those of [`spin_v1`];
+//! - [`serial`] runs guests without asynchronous functions, also those of [`spin_v1`], and [`read_ahead`] buffers
+//!   their responses;
 //! - [`bodies`] reads the requests of those guests and of commands, which need a whole body at once;
 //! - for the others, [`queue`] passes requests to idle instances, starts new ones up to a limit, and queues
 //!   all other requests;
@@ -21,6 +22,7 @@ mod error;
 mod exchange;
 mod pool;
 mod queue;
+mod read_ahead;
 mod router;
 mod serial;
 mod serve;

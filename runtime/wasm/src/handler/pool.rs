@@ -27,7 +27,9 @@ use crate::instantiator::Instantiator;
 use crate::launch::Launch;
 use crate::program::{HandlerPre, Program, RunMode};
 
-pub(super) type Reply = oneshot::Sender<wasmtime::Result<Response<WasiBody>>>;
+/// A guest's response, or its error.
+pub(super) type Outcome = wasmtime::Result<Response<WasiBody>>;
+pub(super) type Reply = oneshot::Sender<Outcome>;
 
 /// A request for an instance.
 pub(super) struct Job {
@@ -116,16 +118,19 @@ impl Pool {
             (Client::new(self.container.requests.begin()), request.method() == Method::HEAD);
         let is_probe = request.extensions().get::<sampan_cri::ProbeRequest>().is_some();
         let job = Job { request, reply, deadline, exchange: client.exchange.clone(), is_probe };
-        if is_serial(self.component.program.fastest()) {
-            self.submit_serial(job)?;
+        let early = if is_serial(self.component.program.fastest()) {
+            self.submit_serial(job, &mut answer)?
         } else {
-            self.submit(job)?;
-        }
+            self.submit(job).map(|()| None)?
+        };
         let has_instance = || client.exchange.has_instance.load(Relaxed);
-        let answer = match tokio::time::timeout_at(deadline, &mut answer).await {
-            Ok(answer) => answer,
-            Err(_) if has_instance() => answer.await,
-            Err(_) => return Err(self.busy()),
+        let answer = match early {
+            Some(outcome) => Ok(outcome),
+            None => match tokio::time::timeout_at(deadline, &mut answer).await {
+                Ok(answer) => answer,
+                Err(_) if has_instance() => answer.await,
+                Err(_) => return Err(self.busy()),
+            },
         };
         match answer {
             Ok(Ok(response)) => Ok(client.receive(response, is_head)),
@@ -193,7 +198,7 @@ impl Pool {
             let (RunMode::Handler(pre), Some(linked)) = (&program.run, &program.pre) else {
                 return Err(wasmtime::Error::msg("the image is not an HTTP handler"));
             };
-            let mut store = self.component.start(launch, account).await?.into_store(linked.engine())?;
+            let mut store = self.component.start(launch, account).into_store(linked.engine())?;
             let entry = match pre {
                 HandlerPre::Wasi(pre) => Entry::Wasi(pre.instantiate_async(&mut store).await?),
                 HandlerPre::SpinV1(pre) => Entry::SpinV1(pre.instantiate(&mut store).await?),

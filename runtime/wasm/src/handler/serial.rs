@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures::FutureExt as _;
+use futures::channel::oneshot;
 use http::Request;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -15,7 +16,8 @@ use wasmtime_wasi_http::handler::{ExpirationError, Proxy};
 use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
 use wasmtime_wasi_http::{WasiBody, WasiHttpView as _};
 
-use super::pool::{Entry, Failure, Job, Pool, Reply};
+use super::pool::{Entry, Failure, Job, Outcome, Pool, Reply};
+use super::read_ahead::{MAX_DELAY, read_ahead};
 use crate::account::{self, InstanceAccount};
 use crate::application::Depth;
 use crate::cpu::CpuMetered;
@@ -102,16 +104,26 @@ impl Instance {
 }
 
 impl Pool {
-    /// Runs the guest for a request as far as it gets without waiting, and leaves the rest to a new task.
-    pub(super) fn submit_serial(self: &Arc<Self>, job: Job) -> Result<(), Failure> {
+    /// Runs the guest for a request as far as it gets without waiting, and leaves the rest to a new task. Returns the
+    /// guest's response if `replies` has it by then.
+    pub(super) fn submit_serial(
+        self: &Arc<Self>,
+        job: Job,
+        replies: &mut oneshot::Receiver<Outcome>,
+    ) -> Result<Option<Outcome>, Failure> {
         let (others, counted) = (self.serial.requests.fetch_add(1, Relaxed), RequestGuard(self.clone()));
         if others >= self.settings.max_instances + self.settings.max_waiting {
             return Err(self.busy());
         }
         let (deadline, exchange) = (job.deadline, job.exchange.clone());
         let mut work = CpuMetered::new(counted.serve(job), &self.container);
-        if (&mut work).now_or_never().is_some() {
-            return Ok(());
+        let mut resume = || (&mut work).now_or_never().is_some();
+        let (mut has_ended, mut outcome) = (resume(), replies.try_recv().ok().flatten());
+        if !has_ended && let Some(Ok(response)) = &mut outcome {
+            has_ended = read_ahead(response.body_mut(), std::time::Instant::now() + MAX_DELAY, resume);
+        }
+        if has_ended {
+            return Ok(outcome);
         }
         let pool = self.clone();
         sampan_util::spawn(async move {
@@ -128,7 +140,7 @@ impl Pool {
                 () = work => {}
             }
         });
-        Ok(())
+        Ok(outcome)
     }
 
     /// Keeps an instance for further requests, if it is worth its memory.

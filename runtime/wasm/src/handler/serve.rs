@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::select;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use http::header::{CONNECTION, HOST, HeaderValue};
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::BodyExt as _;
@@ -44,6 +45,12 @@ pub(crate) struct Listeners {
 fn adopt(stream: std::net::TcpStream) -> io::Result<TcpStream> {
     stream.set_nonblocking(true)?;
     TcpStream::from_std(stream)
+}
+
+/// Awaits an event, but does not poll it whenever its task is woken for something else: that would take locks which all of
+/// a container's connections share.
+async fn when_woken(event: impl Future<Output = ()>) {
+    FuturesUnordered::from_iter([event]).next().await;
 }
 
 /// Listens on `addresses`. Called on the handlers' threads.
@@ -215,13 +222,13 @@ impl Handler {
         let _ = stream.set_nodelay(true);
         let (handler, account) = (self.clone(), self.container.account.count_connection());
         self.connections.spawn(async move {
-            let cut_off = pin!(async {
+            let cut_off = pin!(when_woken(async {
                 tokio::select! {
                     () = handler.gone.cancelled() => {}
                     () = admitted.evicted() => {}
                     () = handler.container.net.until_client_forbidden(remote, port) => {}
                 }
-            });
+            }));
             let serving = pin!(account.run(handler.serve_connection(stream, remote, admitted.clone())));
             select(serving, cut_off).await;
         });
@@ -256,7 +263,7 @@ impl Handler {
             })
         });
         let closing = Box::pin(async {
-            stop.cancelled().await;
+            when_woken(stop.cancelled()).await;
             shared.1.idle().await;
         });
         let mut server = Server::new(Protocol::Either, HEAD_TIMEOUT);

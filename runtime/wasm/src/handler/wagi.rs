@@ -83,7 +83,7 @@ impl Wagi {
         );
         launch.grants.clone_from(&own.grants);
         let (launch, output) = (Arc::new(launch), MemoryOutputPipe::new(limit));
-        let mut start = component.start(&launch, account).await?;
+        let mut start = component.start(&launch, account);
         start.wasi.stdin(MemoryInputPipe::new(body)).stdout(output.clone());
         let RunMode::Command(pre) = &component.program.fastest().run else {
             wasmtime::bail!("the component is not a command");

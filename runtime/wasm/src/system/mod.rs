@@ -11,6 +11,8 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use cap_primitives::fs::FollowSymlinks;
+use rustix::fs::FileType;
 use socket2::{Domain, Socket};
 use wasmtime::Enabled;
 
@@ -21,6 +23,13 @@ pub(crate) const RUNS_CODE_FOR_LINUX: bool = cfg!(target_os = "linux");
 pub(crate) const FOLDS_FILE_NAMES: bool = cfg!(target_os = "macos");
 /// The nice value of guests and of the compiler.
 pub(crate) const NICE: i32 = 10;
+
+/// Where a file system keeps its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Medium {
+    Disk,
+    Memory,
+}
 
 /// The bytes between two start conditions on an I²C bus.
 pub(crate) struct I2cMessage {
@@ -46,6 +55,11 @@ sampan_util::by_system! {
     /// Whether a directory is on a file system in memory.
     pub(crate) fn is_in_memory(directory: &Path) -> bool;
 
+    /// The type of an entry below a directory, if the kernel finds it without a disk or another file system. Fails with
+    /// `NotFound` only if the entry is known not to exist.
+    pub(crate) fn cached_file_type(directory: &File, path: &Path, links: FollowSymlinks, medium: Medium) -> io::Result<FileType>;
+    /// Reads as much as the kernel has in memory; fails if that is nothing, or if it cannot tell.
+    pub(crate) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Opens the network namespace of the calling thread.
     pub(crate) fn own_network_namespace() -> io::Result<File>;
     /// Moves the calling thread into a network namespace.

@@ -8,6 +8,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use cap_primitives::fs::FollowSymlinks;
+use rustix::fs::FileType;
 use socket2::{Domain, Socket};
 use wasmtime::Enabled;
 
@@ -76,6 +78,19 @@ pub(super) fn pagemap_scan() -> Enabled {
 /// macOS has no such file system, unless an administrator mounts one.
 pub(super) fn is_in_memory(_: &Path) -> bool {
     false
+}
+
+pub(super) fn cached_file_type(
+    _: &File,
+    _: &Path,
+    _: FollowSymlinks,
+    _: super::Medium,
+) -> io::Result<FileType> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+pub(super) fn read_cached(_: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 fn needs_linux<T>(what: &str) -> io::Result<T> {

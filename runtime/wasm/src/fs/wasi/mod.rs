@@ -1,8 +1,9 @@
 //! WASI's functions for files, in place of wasmtime's, which would block the threads of all guests and count nothing.
 //!
 //! Those that open, read, write or change names use a [`Handle`]. All others remain wasmtime's, and run on the
-//! container's threads; for them each handle has an entry with the same file in wasmtime's table.
+//! container's threads if they may block; for them each handle has an [`mod@entry`] with the same file in wasmtime's table.
 
+mod entry;
 mod p1;
 mod p2;
 mod p3;
@@ -12,23 +13,30 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
+use cap_primitives::ambient_authority;
+use cap_primitives::fs::open_ambient_dir;
 use rustix::io::Errno;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
-use wasmtime_wasi::filesystem::{Descriptor, Dir, File, WasiFilesystem, WasiFilesystemView as _};
-use wasmtime_wasi::p2::bindings::filesystem::{preopens, types};
-use wasmtime_wasi::{FsPerms, OpenMode};
+use wasmtime_wasi::filesystem::{Descriptor, WasiFilesystem, WasiFilesystemView as _};
+use wasmtime_wasi::p2::bindings::filesystem::types;
 
+use self::entry::{Access, Thread, entry, move_to_guest_thread};
 pub(crate) use self::p1::{CoreFiles, add_to_core_linker};
 pub(crate) use self::streams::Input;
 use super::handle::FileKind;
-use super::{Handle, OpenFlags};
+use super::{Handle, OpenFlags, Preopen};
 use crate::guest::Guest;
 use crate::net::{P2_VERSION, P3_VERSION};
 
-/// A component's handles, by the numbers of their resources.
+/// A component's handles.
 #[derive(Default)]
-pub(crate) struct Files(HashMap<u32, Arc<Handle>>);
+pub(crate) struct Files {
+    /// By the numbers of their resources.
+    open: HashMap<u32, Arc<Handle>>,
+    /// Its preopened directories. They are opened when it first asks for them, which many requests never do.
+    preopens: Vec<Arc<std::fs::File>>,
+}
 
 /// Replaces the functions of WASI 0.2 and 0.3.
 ///
@@ -55,17 +63,10 @@ pub(crate) fn define_2023_10_18(instance: &mut LinkerInstance<'_, Guest>) -> was
 
 /// Defines what both versions have in common; returns the interface `types`.
 fn common<'a>(linker: &'a mut Linker<Guest>, version: &str) -> wasmtime::Result<LinkerInstance<'a, Guest>> {
-    linker.instance(&format!("wasi:filesystem/preopens@{version}"))?.func_wrap(
+    linker.instance(&format!("wasi:filesystem/preopens@{version}"))?.func_wrap_async(
         "get-directories",
         |mut store: StoreContextMut<'_, Guest>, (): ()| {
-            let guest = store.data_mut();
-            let (directories, launch) =
-                (preopens::Host::get_directories(&mut guest.filesystem())?, guest.launch.clone());
-            for ((resource, _), volume) in directories.iter().zip(launch.volumes.iter()) {
-                let handle = Handle::of_mount(volume, file_of(guest.table().get(resource)?).clone());
-                guest.files.0.insert(resource.rep(), Arc::new(handle));
-            }
-            Ok((directories,))
+            Box::new(async move { Ok((store.data_mut().directories().await?,)) })
         },
     )?;
     let mut types = linker.instance(&format!("wasi:filesystem/types@{version}"))?;
@@ -77,15 +78,51 @@ fn define_descriptor(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<
     types.resource("descriptor", ResourceType::host::<Descriptor>(), |mut store, rep| {
         // The handle is dropped last, since it decides where the file is closed.
         store.data_mut().table().delete(Resource::<Descriptor>::new_own(rep))?;
-        store.data_mut().files.0.remove(&rep);
+        store.data_mut().files.open.remove(&rep);
         Ok(())
     })
 }
 
 impl Guest {
+    /// Gives the guest its preopened directories, with their paths.
+    async fn directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
+        let launch = self.launch.clone();
+        if self.files.preopens.is_empty() {
+            self.files.preopens =
+                launch.open_directories(|all| all.iter().map(open_preopen).collect()).await?;
+        }
+        let mounts = launch.files.preopens.iter().zip(launch.volumes.iter());
+        let mut directories = Vec::new();
+        for ((preopen, volume), file) in mounts.zip(self.files.preopens.clone()) {
+            let flags = OpenFlags { read: true, write: !preopen.read_only, ..OpenFlags::default() };
+            directories
+                .push((self.add_handle(Handle::of_mount(volume, file), flags)?, preopen.guest.clone()));
+        }
+        Ok(directories)
+    }
+
+    /// Lets wasmtime's next call on a descriptor run on this thread, if it cannot block. Then returns the entry that
+    /// [`Self::restore_entry`] must put back.
+    fn allow_in_place(
+        &mut self,
+        this: &Receiver,
+        access: Access<'_>,
+    ) -> wasmtime::Result<Option<(u32, Descriptor)>> {
+        let handle = self.handle(this)?;
+        Ok(match access.thread(&handle) {
+            Thread::Guest => Some((this.rep(), move_to_guest_thread(self.table().get_mut(this)?, &handle)?)),
+            Thread::Files => None,
+        })
+    }
+
+    fn restore_entry(&mut self, (number, entry): (u32, Descriptor)) -> wasmtime::Result<()> {
+        *self.table().get_mut(&Receiver::new_borrow(number))? = entry;
+        Ok(())
+    }
+
     fn handle(&self, descriptor: &Resource<Descriptor>) -> wasmtime::Result<Arc<Handle>> {
         self.files
-            .0
+            .open
             .get(&descriptor.rep())
             .cloned()
             .ok_or_else(|| wasmtime::Error::msg("unknown file descriptor"))
@@ -94,40 +131,15 @@ impl Guest {
     /// Gives the guest a file that was opened with these flags.
     fn add_handle(&mut self, handle: Handle, flags: OpenFlags) -> wasmtime::Result<Resource<Descriptor>> {
         let resource = self.table().push(entry(&handle, flags)?)?;
-        self.files.0.insert(resource.rep(), Arc::new(handle));
+        self.files.open.insert(resource.rep(), Arc::new(handle));
         Ok(resource)
     }
 }
 
-fn file_of(descriptor: &Descriptor) -> &Arc<std::fs::File> {
-    match descriptor {
-        Descriptor::File(file) => &file.file,
-        Descriptor::Dir(directory) => &directory.dir,
-    }
-}
-
-/// The entry of wasmtime's table for a handle. It shares the handle's file: closing a duplicate could block too.
-fn entry(handle: &Handle, flags: OpenFlags) -> io::Result<Descriptor> {
-    let permissions = if handle.volume.read_only { FsPerms::ReadOnly } else { FsPerms::ReadWrite };
-    let ((reads, writes), mut mode) = (flags.access(), OpenMode::empty());
-    mode.set(OpenMode::READ, reads);
-    mode.set(OpenMode::WRITE, writes);
-    // wasmtime's constructors take a file of their own.
-    let stand_in = placeholder_directory()?;
-    Ok(if handle.kind == FileKind::Directory {
-        let mut directory = Dir::new(stand_in, permissions, mode, false);
-        directory.dir = handle.file.clone();
-        Descriptor::Dir(directory)
-    } else {
-        let mut file = File::new(stand_in, permissions, mode, false);
-        file.file = handle.file.clone();
-        Descriptor::File(file)
-    })
-}
-
-/// A directory that every system has, that never blocks, and that has the file `null`.
-fn placeholder_directory() -> io::Result<std::fs::File> {
-    std::fs::File::open("/dev")
+/// Blocking.
+fn open_preopen(preopen: &Preopen) -> wasmtime::Result<Arc<std::fs::File>> {
+    let failed = |error| wasmtime::format_err!("failed to open the directory {}: {error}", preopen.guest);
+    open_ambient_dir(&preopen.host, ambient_authority()).map(Arc::new).map_err(failed)
 }
 
 /// The handle, unless it is a directory: then the error.
@@ -198,20 +210,26 @@ macro_rules! for_version {
             })
         }
 
+        fn metadata_at(path: &str, lookup: types::PathFlags) -> super::Access<'_> {
+            let follows = lookup.contains(types::PathFlags::SYMLINK_FOLLOW);
+            super::Access::MetadataAt(path, cap_primitives::fs::FollowSymlinks::follow(follows))
+        }
+
         fn define_others(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+            use super::Access::{Metadata, Other};
             use types::{Advice, NewTimestamp as Time, PathFlags};
-            delegate!(instance, advise(offset: u64, length: u64, advice: Advice));
-            delegate!(instance, sync_data());
-            delegate!(instance, sync());
-            delegate!(instance, get_flags());
-            delegate!(instance, get_type());
-            delegate!(instance, set_times(accessed: Time, modified: Time));
-            delegate!(instance, set_times_at(lookup: PathFlags, path: String, accessed: Time, modified: Time));
-            delegate!(instance, stat());
-            delegate!(instance, stat_at(lookup: PathFlags, path: String));
-            delegate!(instance, readlink_at(path: String));
-            delegate!(instance, metadata_hash());
-            delegate!(instance, metadata_hash_at(lookup: PathFlags, path: String));
+            delegate!(instance, advise(offset: u64, length: u64, advice: Advice), Other);
+            delegate!(instance, sync_data(), Other);
+            delegate!(instance, sync(), Other);
+            delegate!(instance, get_flags(), Metadata);
+            delegate!(instance, get_type(), Metadata);
+            delegate!(instance, set_times(accessed: Time, modified: Time), Other);
+            delegate!(instance, set_times_at(lookup: PathFlags, path: String, accessed: Time, modified: Time), Other);
+            delegate!(instance, stat(), Metadata);
+            delegate!(instance, stat_at(lookup: PathFlags, path: String), metadata_at(&path, lookup));
+            delegate!(instance, readlink_at(path: String), Other);
+            delegate!(instance, metadata_hash(), Metadata);
+            delegate!(instance, metadata_hash_at(lookup: PathFlags, path: String), metadata_at(&path, lookup));
             Ok(())
         }
     };

@@ -6,20 +6,22 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cap_primitives::fs::FollowSymlinks;
 use futures::FutureExt as _;
 use rustix::io::Errno as SystemErrno;
 use wasmtime::{AsContextMut as _, Caller, Extern, Linker};
-use wasmtime_wasi::filesystem::{Descriptor, Dir};
+use wasmtime_wasi::WasiView as _;
+use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::p1::types::{
     self, Ciovec, Errno, Error, Fd, Fdflags, Lookupflags, Oflags, Rights, SubscriptionU, Whence,
 };
 use wasmtime_wasi::p1::wasi_snapshot_preview1::{self as standard, WasiSnapshotPreview1 as _};
 use wasmtime_wasi::p2::bindings::filesystem::types::DescriptorFlags;
-use wasmtime_wasi::{FsPerms, OpenMode, WasiView as _};
 use wiggle::{GuestMemory, GuestPtr};
 
-use super::{entry, file_of, not_directory, operation, p2, placeholder_directory};
+use super::entry::{Access, Thread, entry, file_of, move_to_guest_thread, placeholders};
+use super::{not_directory, operation, p2};
 use crate::account::reserve_descriptor;
 use crate::fs::handle::{FileKind, Handle, MAX_WRITE, Position};
 use crate::fs::{OpenFlags, Volume};
@@ -57,14 +59,21 @@ fn entries(wasi: &mut WasiP1Ctx) -> impl Iterator<Item = &mut Descriptor> {
     wasi.ctx().table.iter_mut().filter_map(|entry| entry.downcast_mut())
 }
 
-/// Replaces the first entry of wasmtime's table for which `is_wanted` holds; returns the old one.
+/// The first entry of wasmtime's table for which `is_wanted` holds.
+fn find(
+    wasi: &mut WasiP1Ctx,
+    is_wanted: impl Fn(&Arc<std::fs::File>) -> bool,
+) -> Result<&mut Descriptor, Error> {
+    Ok(entries(wasi).find(|entry| is_wanted(file_of(entry))).ok_or(Errno::Badf)?)
+}
+
+/// Replaces that entry; returns the old one.
 fn replace(
     wasi: &mut WasiP1Ctx,
     is_wanted: impl Fn(&Arc<std::fs::File>) -> bool,
     new: Descriptor,
 ) -> Result<Descriptor, Error> {
-    let found = entries(wasi).find(|entry| is_wanted(file_of(entry)));
-    Ok(std::mem::replace(found.ok_or(Errno::Badf)?, new))
+    Ok(std::mem::replace(find(wasi, is_wanted)?, new))
 }
 
 fn errno(error: io::Error) -> Error {
@@ -117,6 +126,20 @@ impl<'a> Call<'a> {
             .memory
             .as_cow_str(GuestPtr::new((address.cast_unsigned(), length.cast_unsigned())))?
             .into_owned())
+    }
+
+    /// Lets wasmtime's next call on a descriptor run on this thread, if it cannot block. Then returns the entry that
+    /// [`Self::restore_entry`] must put back.
+    fn allow_in_place(&mut self, fd: i32, access: Access<'_>) -> Option<Descriptor> {
+        let handle =
+            &self.files.get(&fd).filter(|opened| access.thread(&opened.handle) == Thread::Guest)?.handle;
+        move_to_guest_thread(find(self.wasi, |file| Arc::ptr_eq(file, &handle.file)).ok()?, handle).ok()
+    }
+
+    fn restore_entry(&mut self, entry: Descriptor) {
+        if let Ok(moved) = find(self.wasi, |file| Arc::ptr_eq(file, file_of(&entry))) {
+            *moved = entry;
+        }
     }
 
     /// The first buffer of a vector that is not empty. Programs call again for the others, as after any short transfer.
@@ -223,8 +246,7 @@ impl<'a> Call<'a> {
         handle: &Handle,
         modes: Fdflags,
     ) -> Result<Fd, Error> {
-        let devices =
-            Dir::new(placeholder_directory().map_err(errno)?, FsPerms::ReadOnly, OpenMode::READ, true);
+        let devices = placeholders(Thread::Guest).map_err(errno)?.0.clone();
         let borrowed = devices.dir.clone();
         let own = replace(self.wasi, |file| Arc::ptr_eq(file, &directory.file), Descriptor::Dir(devices))?;
         let mut name = Vec::from(if handle.kind == FileKind::Directory { "." } else { "null" });
@@ -304,15 +326,24 @@ macro_rules! define {
     };
 }
 
-/// Runs wasmtime's function; on the container's threads, unless the descriptor is a standard stream.
+/// Runs wasmtime's function; on the container's threads if it may block, unless the descriptor is a standard stream.
 macro_rules! delegate {
     ($linker:ident, $name:ident($($argument:ident: $type:ty),*)) => {
-        define!($linker, $name(fd: i32 $(, $argument: $type)*), |call| {
-            let standard = standard::$name(call.wasi, &mut call.memory, fd, $($argument),*);
-            match call.files.get(&fd) {
+        delegate!($linker, $name($($argument: $type),*), |call, _fd| None)
+    };
+    ($linker:ident, $name:ident($($argument:ident: $type:ty),*), |$call:ident, $fd:ident| $in_place:expr) => {
+        define!($linker, $name($fd: i32 $(, $argument: $type)*), |$call| {
+            tokio::task::coop::consume_budget().await;
+            let entry: Option<Descriptor> = $in_place;
+            let standard = standard::$name($call.wasi, &mut $call.memory, $fd, $($argument),*);
+            let code = match $call.files.get(&$fd).filter(|_| entry.is_none()) {
                 Some(opened) => opened.handle.volume.threads.enter(standard).await,
                 None => standard.await,
+            };
+            if let Some(entry) = entry {
+                $call.restore_entry(entry);
             }
+            code
         })
     };
 }
@@ -341,12 +372,15 @@ pub(crate) fn add_to_core_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Re
     delegate!(linker, fd_advise(offset: i64, length: i64, advice: i32));
     delegate!(linker, fd_datasync());
     delegate!(linker, fd_sync());
-    delegate!(linker, fd_fdstat_get(result: i32));
-    delegate!(linker, fd_filestat_get(result: i32));
+    delegate!(linker, fd_fdstat_get(result: i32), |call, fd| call.allow_in_place(fd, Access::Metadata));
+    delegate!(linker, fd_filestat_get(result: i32), |call, fd| call.allow_in_place(fd, Access::Metadata));
     delegate!(linker, fd_filestat_set_times(accessed: i64, modified: i64, flags: i32));
-    delegate!(linker, fd_seek(offset: i64, whence: i32, result: i32));
+    delegate!(linker, fd_seek(offset: i64, whence: i32, result: i32), |call, fd| call.allow_in_place(fd, Access::Metadata));
     delegate!(linker, fd_readdir(buffer: i32, size: i32, cookie: i64, result: i32));
-    delegate!(linker, path_filestat_get(lookup: i32, path: i32, length: i32, result: i32));
+    delegate!(linker, path_filestat_get(lookup: i32, path: i32, length: i32, result: i32), |call, fd| {
+        let links = FollowSymlinks::follow(lookup.cast_unsigned() & Lookupflags::SYMLINK_FOLLOW.bits() != 0);
+        call.string(path, length).ok().and_then(|path| call.allow_in_place(fd, Access::MetadataAt(&path, links)))
+    });
     delegate!(linker, path_filestat_set_times(lookup: i32, path: i32, length: i32, accessed: i64, modified: i64, flags: i32));
     delegate!(linker, path_readlink(path: i32, length: i32, buffer: i32, size: i32, result: i32));
     Ok(())

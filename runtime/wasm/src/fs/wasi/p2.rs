@@ -18,16 +18,21 @@ use crate::guest::Guest;
 type Store<'a> = StoreContextMut<'a, Guest>;
 type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
-/// Runs wasmtime's method on the container's threads.
+/// Runs wasmtime's method; on the container's threads if it may block.
 macro_rules! delegate {
-    ($instance:ident, $name:ident($($argument:ident: $type:ty),*)) => {
+    ($instance:ident, $name:ident($($argument:ident: $type:ty),*), $access:expr) => {
         $instance.func_wrap_async(
             &method(stringify!($name)),
             |mut store: Store<'_>, (this, $($argument,)*): (Receiver, $($type,)*)| {
                 Box::new(async move {
-                    let threads = store.data().container().threads.clone();
-                    let mut files = store.data_mut().filesystem();
-                    match threads.enter(HostDescriptor::$name(&mut files, this, $($argument),*)).await {
+                    tokio::task::coop::consume_budget().await;
+                    let guest = store.data_mut();
+                    let (threads, entry) = (guest.container().threads.clone(), guest.allow_in_place(&this, $access)?);
+                    let mut files = guest.filesystem();
+                    let call = HostDescriptor::$name(&mut files, this, $($argument),*);
+                    let result = if entry.is_some() { call.await } else { threads.enter(call).await };
+                    entry.map(|entry| guest.restore_entry(entry)).transpose()?;
+                    match result {
                         Ok(value) => Ok((Ok(value),)),
                         Err(error) => Ok((Err(error.downcast()?),)),
                     }
@@ -43,7 +48,7 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
     define_changes(instance)?;
     define_others(instance)?;
     define_data(instance)?;
-    delegate!(instance, read_directory());
+    delegate!(instance, read_directory(), super::Access::Other);
     instance.func_wrap_async(
         &method("is-same-object"),
         |mut store: Store<'_>, (this, other): (Receiver, Receiver)| {

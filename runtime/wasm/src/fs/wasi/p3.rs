@@ -38,17 +38,21 @@ type Store<'a> = StoreContextMut<'a, Guest>;
 /// How a stream has ended.
 type StreamOutcome = Result<(), ErrorCode>;
 
-/// Runs wasmtime's method on the container's threads.
+/// Runs wasmtime's method; on the container's threads if it may block.
 macro_rules! delegate {
-    ($instance:ident, $name:ident($($argument:ident: $type:ty),*)) => {
+    ($instance:ident, $name:ident($($argument:ident: $type:ty),*), $access:expr) => {
         $instance.func_wrap_concurrent(
             &method(stringify!($name)),
             |accessor: &Accessor<Guest>, (this, $($argument,)*): (Receiver, $($type,)*)| {
                 Box::pin(async move {
+                    tokio::task::coop::consume_budget().await;
+                    let entry = accessor.with(|mut store| store.data_mut().allow_in_place(&this, $access))?;
                     let threads = accessor.with(|mut store| store.data_mut().container().threads.clone());
                     let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
                     let call = <WasiFilesystem as HostDescriptorWithStore<Guest>>::$name(&files, this, $($argument),*);
-                    match threads.enter(call).await {
+                    let result = if entry.is_some() { call.await } else { threads.enter(call).await };
+                    entry.map(|entry| accessor.with(|mut store| store.data_mut().restore_entry(entry))).transpose()?;
+                    match result {
                         Ok(value) => Ok((Ok(value),)),
                         Err(error) => Ok((Err(error.downcast()?),)),
                     }

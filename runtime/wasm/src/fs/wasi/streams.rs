@@ -16,18 +16,14 @@ pub(super) const CHUNK: usize = 64 << 10;
 /// The bytes that are read ahead for a guest that waits for a stream without having read.
 const READ_AHEAD: usize = 4096;
 
-/// Begins an operation at once, and lets it go on while the guest does something else.
+/// Begins an operation at once. If it must wait, it goes on while the guest does something else, in the state `waiting`.
 fn start_operation<T: Send + 'static>(
     operation: impl Future<Output = T> + Send + 'static,
-) -> AbortOnDropJoinHandle<T> {
+    waiting: fn(AbortOnDropJoinHandle<T>) -> T,
+) -> T {
     let mut operation = operation.boxed();
     let early = (&mut operation).now_or_never();
-    wasmtime_wasi::runtime::spawn(Owner::current().poll(async move {
-        match early {
-            Some(result) => result,
-            None => operation.await,
-        }
-    }))
+    early.unwrap_or_else(|| waiting(wasmtime_wasi::runtime::spawn(Owner::current().poll(operation))))
 }
 
 fn failed(error: io::Error) -> StreamError {
@@ -76,9 +72,11 @@ impl InputStream for Input {
         {
             self.state = state;
         }
+        if matches!(self.state, ReadState::Idle) && size > 0 {
+            self.state = start_operation(self.next(size), ReadState::Waiting);
+        }
         let mut read = Bytes::new();
         self.state = match std::mem::replace(&mut self.state, ReadState::Closed) {
-            ReadState::Idle if size > 0 => ReadState::Waiting(start_operation(self.next(size))),
             ReadState::Read(mut bytes) => {
                 read = bytes.split_to(size.min(bytes.len()));
                 if bytes.is_empty() { ReadState::Idle } else { ReadState::Read(bytes) }
@@ -105,7 +103,7 @@ impl InputStream for Input {
 impl Pollable for Input {
     async fn ready(&mut self) {
         if matches!(self.state, ReadState::Idle) {
-            self.state = ReadState::Waiting(start_operation(self.next(READ_AHEAD)));
+            self.state = start_operation(self.next(READ_AHEAD), ReadState::Waiting);
         }
         if let ReadState::Waiting(task) = &mut self.state {
             self.state = task.await;
@@ -166,7 +164,7 @@ impl Output {
 #[async_trait::async_trait]
 impl OutputStream for Output {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
-        self.state = WriteState::Waiting(start_operation(self.write_all(bytes)?));
+        self.state = start_operation(self.write_all(bytes)?, WriteState::Waiting);
         Ok(())
     }
 

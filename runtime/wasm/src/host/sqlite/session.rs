@@ -80,7 +80,7 @@ impl Session {
         let guest = Box::pin(async move {
             let Some(pre) = program.command() else { wasmtime::bail!("SQLite's module is not a command") };
             let account = InstanceAccount::command(&container.account, launch.descriptors())?;
-            let wasi = launch.wasi(&container, &account, streams).await?;
+            let wasi = launch.wasi(&container, &account, streams);
             command::execute(pre, InstanceContext { container: &container, launch: &launch, account, wasi })
                 .await
         });

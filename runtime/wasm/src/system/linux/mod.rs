@@ -7,8 +7,9 @@ use std::io::{self, Seek as _};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, MemfdFlags, SealFlags, StatVfsMountFlags};
-use rustix::io::Errno;
+use cap_primitives::fs::FollowSymlinks;
+use rustix::fs::{Advice, FileType, MemfdFlags, Mode, OFlags, ResolveFlags, SealFlags, StatVfsMountFlags};
+use rustix::io::{Errno, ReadWriteFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Socket};
 use wasmtime::Enabled;
@@ -16,6 +17,7 @@ use wasmtime::Enabled;
 pub(super) use self::devices::{
     get_line, is_plain_i2c, is_unacknowledged, request_line, set_line, transfer_i2c,
 };
+use super::Medium;
 
 /// This path works even after the file on disk was replaced by a newer version.
 pub(super) fn own_program() -> PathBuf {
@@ -73,6 +75,27 @@ pub(super) fn pagemap_scan() -> Enabled {
 
 pub(super) fn is_in_memory(directory: &Path) -> bool {
     rustix::fs::statfs(directory).is_ok_and(|disk| i128::from(disk.f_type) == i128::from(libc::TMPFS_MAGIC))
+}
+
+/// On a disk this needs Linux 5.12.
+pub(super) fn cached_file_type(
+    directory: &File,
+    path: &Path,
+    links: FollowSymlinks,
+    medium: Medium,
+) -> io::Result<FileType> {
+    let mut flags = OFlags::PATH | OFlags::CLOEXEC;
+    flags.set(OFlags::NOFOLLOW, links == FollowSymlinks::No);
+    let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
+    resolve.set(ResolveFlags::CACHED, medium == Medium::Disk);
+    let entry = rustix::fs::openat2(directory, path, flags, Mode::empty(), resolve)?;
+    Ok(FileType::from_raw_mode(rustix::fs::fstat(entry)?.st_mode))
+}
+
+pub(super) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    // The largest offset would stand for the file's own position.
+    let offset = offset.min(u64::MAX - 1);
+    Ok(rustix::io::preadv2(file, &mut [io::IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)?)
 }
 
 pub(super) fn own_network_namespace() -> io::Result<File> {

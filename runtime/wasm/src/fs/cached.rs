@@ -1,0 +1,102 @@
+//! Tells which calls on files the kernel answers from memory. They cannot block, so they run on the guest's own thread:
+//! waking another one takes ten times as long as such a call.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use cap_primitives::fs::FollowSymlinks;
+use rustix::fs::FileType;
+
+use super::handle::{FileKind, Handle, read_into_vec};
+use crate::system::{self, Medium};
+
+/// The most bytes that are read on a guest's thread, which other guests wait for.
+const MAX_READ: usize = 256 << 10;
+
+impl Handle {
+    /// Whether an entry of this directory can be examined, and opened for reading, without blocking.
+    ///
+    /// # Errors
+    /// When the entry is known not to exist.
+    pub(super) fn is_cached(&self, path: &Path, links: FollowSymlinks) -> io::Result<bool> {
+        if !self.is_local() || self.kind != FileKind::Directory {
+            return Ok(false);
+        }
+        let medium = if self.volume.is_in_memory { Medium::Memory } else { Medium::Disk };
+        match system::cached_file_type(self, path, links, medium) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(error),
+            found => Ok(matches!(found, Ok(FileType::RegularFile | FileType::Directory | FileType::Symlink))),
+        }
+    }
+
+    /// Reads `most` bytes, or to the end of the file; `None` if that could block.
+    pub(super) fn read_cached(&self, offset: u64, most: usize) -> Option<Vec<u8>> {
+        if !self.is_local() || most > MAX_READ {
+            return None;
+        }
+        if self.volume.is_in_memory {
+            return read_into_vec(most, |buffer| self.read_at(buffer, offset)).ok();
+        }
+        let bytes = read_into_vec(most, |buffer| system::read_cached(self, buffer, offset)).ok()?;
+        // Programs take a short read of a regular file for its end.
+        let end = offset.saturating_add(bytes.len() as u64);
+        (bytes.len() == most || end >= self.metadata().ok()?.len()).then_some(bytes)
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::FutureExt as _;
+    use rustix::fs::{Advice, CWD, Mode};
+
+    use super::super::{OpenFlags, Volumes};
+    use super::*;
+
+    fn mount(directory: &Path) -> Arc<Handle> {
+        Arc::new(Arc::<Volumes>::default().mount_for_test(directory))
+    }
+
+    #[test]
+    fn a_file_in_memory_is_opened_and_read_while_all_threads_are_blocked() {
+        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+        std::fs::write(directory.path().join("file"), "text").unwrap();
+        let (root, stall) = (mount(directory.path()), Arc::new(parking_lot::Mutex::new(())));
+        let _stalled = stall.lock();
+        for stall in std::iter::repeat_n(stall.clone(), 64) {
+            drop(root.volume.threads.start(move || Ok(stall.lock()).map(drop)));
+        }
+        let open = |name: &str, flags| root.open_when_ready(name.to_owned(), flags).now_or_never();
+        let file = Arc::new(open("file", OpenFlags::default()).unwrap().unwrap());
+        assert_eq!(file.read(1, 100).now_or_never().unwrap().unwrap(), b"ext");
+        assert_eq!(open("absent", OpenFlags::default()).unwrap().err().unwrap().kind(), ErrorKind::NotFound);
+        assert!(open("file", OpenFlags { write: true, ..OpenFlags::default() }).is_none());
+        assert!(file.read(0, MAX_READ + 1).now_or_never().is_none());
+    }
+
+    #[test]
+    fn pipes_devices_other_file_systems_and_paths_that_lead_outside_need_a_thread() {
+        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+        rustix::fs::mknodat(CWD, directory.path().join("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+        std::os::unix::fs::symlink("../absent", directory.path().join("link")).unwrap();
+        let own = ["pipe", "link", "../absent", "/absent"].map(|path| (directory.path(), path));
+        for (root, path) in own.into_iter().chain([("/dev".as_ref(), "null"), ("/".as_ref(), "proc/version")])
+        {
+            assert!(!mount(root).is_cached(path.as_ref(), FollowSymlinks::Yes).unwrap(), "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_read_is_whole_although_only_its_beginning_is_cached() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = Arc::new(mount(directory.path()).create_file("file").unwrap());
+        for _ in 0..32 {
+            file.append(&[7; 4096]).unwrap();
+        }
+        file.sync_all().unwrap();
+        rustix::fs::fadvise(&**file, 64 << 10, None, Advice::DontNeed).unwrap();
+        assert_eq!(file.read(0, MAX_READ).await.unwrap(), [7; 128 << 10]);
+    }
+}
