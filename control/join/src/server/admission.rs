@@ -99,6 +99,9 @@ impl Candidate<'_> {
         }
         token.check_uses()?;
         let mut site = sites::of_token(token.options(), name).map(str::to_owned);
+        if token.options().site_from_name.is_some() {
+            compares.push(sites::no_further_assignment(inner).await?);
+        }
         // A request that waits or was denied stays so, even if its site has no other machine any more.
         let has_request = requests.iter().any(|request| request.key == self.key && request.name == *name);
         let is_denied =
@@ -121,9 +124,12 @@ impl Candidate<'_> {
             let mut assigned = token.options().labels.clone();
             if let Some(site) = site {
                 sites::check_node(inner, name, &site).await?;
+                changes.push(sites::record_assignment(self.key)?);
                 assigned.insert(sampan_api::sites::LABEL.to_owned(), site);
             }
             changes.push(labels::assign(name, self.key, &assigned)?);
+            // This precedes the transaction, so that full ranges use up neither name, token nor approval.
+            inner.node_part(name).await?;
         }
         Ok(Some(Plan { compares, changes, outcome: Ok(name.clone()) }))
     }
@@ -179,5 +185,73 @@ impl Candidate<'_> {
         };
         changes.extend([records::put(&approvals::key(&request.token, self.key), &request)?, token.touch()?]);
         Ok((changes, approvals::refusal(&request)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use sampan_pki::{Pki, ServingNames};
+
+    use super::*;
+    use crate::{
+        JoinConfig, JoinService, Member, MemberState, Membership, MembershipError, NewToken, TokenRole,
+    };
+
+    struct NoMembers;
+
+    #[async_trait::async_trait]
+    impl Membership for NoMembers {
+        async fn list(&self) -> Result<Vec<MemberState>, MembershipError> {
+            Ok(Vec::new())
+        }
+
+        async fn add_learner(&self, _: Member) -> Result<(), MembershipError> {
+            Ok(())
+        }
+
+        async fn promote(&self, _: u64) -> Result<(), MembershipError> {
+            Ok(())
+        }
+
+        async fn remove(&self, _: u64) -> Result<(), MembershipError> {
+            Ok(())
+        }
+
+        async fn update(&self, _: u64, _: Vec<String>) -> Result<(), MembershipError> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn of_two_machines_that_join_at_once_only_one_is_the_first_of_its_site() {
+        let directory = tempfile::tempdir().unwrap();
+        let pki = Pki::load_or_create(&directory.path().join("tls"), ServingNames::new(["s".to_owned()], []))
+            .unwrap();
+        let storage = Arc::new(sampan_store::MemoryStore::new());
+        let service =
+            JoinService::new(JoinConfig::new(storage, Arc::new(pki), Arc::new(NoMembers), "c", "s"));
+        let wanted = NewToken { role: TokenRole::Agent, ttl_seconds: None, description: String::new() };
+        let options = TokenOptions { site_from_name: Some("{site}-gw*".into()), ..TokenOptions::default() };
+        let (inner, mut plans) = (&service.inner, Vec::new());
+        for number in [1, 2] {
+            let request = EnrollRequest {
+                token: inner.create_token(&wanted, &options).await.unwrap().token,
+                name: format!("shop-gw{number}"),
+                unique_names: Vec::new(),
+                roles: vec![MachineRole::Node],
+                addresses: Vec::new(),
+                request: String::new(),
+            };
+            let token: JoinToken = request.token.parse().unwrap();
+            let candidate =
+                Candidate { request: &request, token: &token, key: KeyId([number; 32]), address: None };
+            plans.push(candidate.plan(inner, inner.now()).await.unwrap().unwrap());
+        }
+        for (plan, is_stored) in plans.into_iter().zip([true, false]) {
+            assert!(plan.outcome.is_ok());
+            assert_eq!(inner.records.change(plan.compares, plan.changes).await.unwrap(), is_stored);
+        }
     }
 }

@@ -13,7 +13,7 @@ use sampan_store::Storage;
 use serde::{Deserialize, Serialize};
 
 use super::records::{self, Records};
-use super::refused;
+use super::{refused, sites};
 use crate::JoinError;
 
 /// The key of the record with the extra ranges, a list of [`ExtraRange`] in JSON.
@@ -26,8 +26,7 @@ const REGISTRATION: SignedDuration = SignedDuration::from_mins(10);
 /// How often a write is tried again after a conflict with another one.
 const ATTEMPTS: usize = 64;
 /// What the user can do when the ranges are full.
-const REMEDY: &str =
-    "delete nodes that are no longer in use, or restart a server with another range in --extra-cluster-cidr";
+const REMEDY: &str = "delete nodes that are no longer in use (at a site, run 'sampan node remove' first), or restart a server with another range in --extra-cluster-cidr";
 
 /// A range of pod addresses beyond the cluster's first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +97,7 @@ struct Holder {
 struct Allocation {
     part: NodePart,
     holder: Holder,
-    /// Whether there is a Node object of the holder's name.
+    /// Whether there is a Node object of the holder's name, or a site's machine that will register it again.
     registered: bool,
 }
 
@@ -181,7 +180,8 @@ impl PodRanges {
                     "failed to allocate a pod CIDR: all {} subnets of the pod address range are allocated to nodes; {REMEDY}",
                     observed.usage(now).nodes
                 );
-                return Err(Status::failure(409, "Conflict", why));
+                // After 429, agents of all versions keep their keys and try again.
+                return Err(Status::too_many_requests(why, 60));
             };
             let record = self.records.read_one(&part.key()).await?;
             let before = observed.held.iter().find(|held| held.part == part).map(|held| held.holder.clone());
@@ -202,10 +202,13 @@ impl PodRanges {
     }
 
     async fn observe(&self) -> Result<Observed, Status> {
-        // This read also brings this server up to date for the two lists.
+        // This read also brings this server up to date for the lists.
         let extra = self.extra().await?.into_iter().map(|range| (Some(range.cidr), range.parts));
         let holders: Vec<(String, Holder)> = self.records.list(PREFIX).await?;
-        let nodes = self.records.names(NODES).await?;
+        let mut nodes = self.records.names(NODES).await?;
+        if holders.iter().any(|(_, holder)| !nodes.contains(&holder.name)) {
+            nodes.extend(sites::machines(&self.records).await?);
+        }
         let held = holders.into_iter().filter_map(|(key, holder)| {
             Some(Allocation {
                 part: NodePart::parse(&key)?,
@@ -267,7 +270,7 @@ mod tests {
             futures::future::join_all(claims).await.into_iter().map(Result::unwrap).collect();
         assert_eq!(ranges.claim("n3", now).await.unwrap(), given[3]);
         assert_eq!(given.iter().collect::<HashSet<_>>().len(), 8);
-        assert_eq!(ranges.claim("n8", now).await.unwrap_err().code, 409);
+        assert_eq!(ranges.claim("n8", now).await.unwrap_err().code, 429);
     }
 
     #[tokio::test]
@@ -281,5 +284,18 @@ mod tests {
         assert_eq!(Some(ranges.claim("b", now).await.unwrap()), NodePart::parse("0@10.90.0.0/22"));
         let extra_in_use = ["10.44.0.0/16", "10.90.0.0/22"].map(String::from).into();
         assert_eq!(ranges.usage(now).await.unwrap(), RangeUsage { nodes: 2, free: 3, extra_in_use });
+    }
+
+    #[tokio::test]
+    async fn a_sites_machine_without_a_node_keeps_its_part_until_it_is_removed() {
+        use crate::server::labels;
+        let (ranges, now) = (PodRanges::new(Arc::new(sampan_store::MemoryStore::new()), 1), Timestamp::now());
+        ranges.claim("a", now).await.unwrap();
+        let site = [(sampan_api::sites::LABEL.to_owned(), "shop".to_owned())].into();
+        let assignment = labels::assign("a", crate::KeyId([1; 32]), &site).unwrap();
+        for (change, is_free) in [(assignment, false), (labels::delete("a"), true)] {
+            ranges.records.change(Vec::new(), vec![change]).await.unwrap();
+            assert_eq!(ranges.claim("b", now + REGISTRATION).await.is_ok(), is_free);
+        }
     }
 }

@@ -1,20 +1,23 @@
 //! The site of a machine that joins: its token names it, or gives the pattern by which it follows from the machine's name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sampan_api::sites;
 use sampan_api::status::Status;
 use sampan_apiserver::ASSIGNED_LABELS;
-use sampan_store::RangeRequest;
+use sampan_store::{Compare, Op, RangeRequest};
 use serde::Deserialize;
 
+use super::Inner;
 use super::identities::NODES;
-use super::{Inner, records};
-use crate::TokenRole;
+use super::records::{self, Records};
 use crate::wire::TokenOptions;
+use crate::{KeyId, TokenRole};
 
 /// What stands for the site in a pattern.
 const PLACEHOLDER: &str = "{site}";
+/// The record with the key of the machine that last got a site. Only its revision is read.
+const LAST_ASSIGNMENT: &str = "/sampan/last-site-assignment";
 /// How many Nodes are read at a time.
 const PAGE: usize = 64;
 
@@ -87,6 +90,25 @@ fn from_name<'a>(pattern: &str, name: &'a str) -> Option<&'a str> {
         None => rest.strip_suffix(after)?,
     };
     sites::invalid_name(site).is_none().then_some(site)
+}
+
+/// The condition that no machine gets a site from now on. It keeps a later result of [`needs_approval`] valid.
+pub(super) async fn no_further_assignment(inner: &Inner) -> Result<Compare, Status> {
+    Ok(inner.records.read_one(LAST_ASSIGNMENT).await?.unchanged())
+}
+
+/// The step that fails the concurrent transactions with the condition [`no_further_assignment`].
+pub(super) fn record_assignment(key: KeyId) -> Result<Op, Status> {
+    records::put(LAST_ASSIGNMENT, &key)
+}
+
+/// The names of the machines that register at a site if they have no Node.
+pub(super) async fn machines(records: &Records) -> Result<BTreeSet<String>, Status> {
+    let assigned = records.list::<Labelled>(ASSIGNED_LABELS).await?.into_iter();
+    Ok(assigned
+        .filter(|(_, record)| sites::site_of(Some(&record.labels)).is_some())
+        .map(|(name, _)| name)
+        .collect())
 }
 
 /// Whether a machine needs an approval. It chooses its name itself, so by its name it may only be the first of a site.

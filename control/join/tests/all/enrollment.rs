@@ -282,3 +282,18 @@ async fn the_clocks_difference_is_measured() {
     // Both sides read one clock, so the result is only the error of the measurement.
     assert!(skew.unsigned_abs() <= begun.elapsed() + Duration::from_secs(1), "{skew}");
 }
+
+#[tokio::test]
+async fn a_join_that_full_pod_ranges_refuse_takes_no_name_and_can_be_repeated() {
+    let roles = [MachineRole::Server, MachineRole::Node];
+    for (role, roles) in [(TokenRole::Agent, &roles[1..]), (TokenRole::Server, &roles[..])] {
+        let cluster = crate::harness::cluster_with(Default::default(), |config| config.node_parts = 0).await;
+        let machine = cluster.machine("late", roles, &cluster.token(role).await);
+        let error = machine.enroll().await.unwrap_err();
+        assert!(error.may_pass() && error.to_string().contains("--extra-cluster-cidr"), "{error}");
+        assert_eq!(cluster.record("/sampan/identities/node/late").await, None);
+        let extra = sampan_join::ExtraRange { cidr: "10.44.0.0/24".into(), parts: 1 };
+        sampan_join::PodRanges::new(cluster.storage.clone(), 0).set_extra(&[extra]).await.unwrap();
+        machine.enroll().await.unwrap();
+    }
+}
