@@ -34,6 +34,10 @@ const KUBELET_LABELS: &[&str] = &[
 /// Below these domains a node may set any label on itself.
 const OWN_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
 
+/// The annotations that a node may not set on itself: its mark as cloned, because the clone has its key, and its data plan.
+const PROTECTED_ANNOTATIONS: [&str; 4] =
+    ["sampan.dev/cloned", "sampan.dev/cloned-until", "sampan.dev/data-cap", "sampan.dev/data-cap-reset-day"];
+
 pub(super) struct NodeRestriction {
     objects: ObjectReader,
 }
@@ -167,7 +171,11 @@ fn check(review: &Review<'_>, node: &str, object: &Value) -> Result<(), Violatio
         if ObjectMeta::of(object).owner_references() != ObjectMeta::of(old).owner_references() {
             return Err(Violation::NodeField("ownerReferences"));
         }
-        return if review.operation == Operation::Update { check_node(object, old) } else { Ok(()) };
+        return match review.operation {
+            Operation::Create => check_annotations(object, old),
+            Operation::Update => check_node(object, old),
+            _ => Ok(()),
+        };
     }
     if is_resource(review, "coordination.k8s.io", "leases") && name != node {
         return Err(Violation::OtherLease);
@@ -189,13 +197,14 @@ fn check(review: &Review<'_>, node: &str, object: &Value) -> Result<(), Violatio
     }
 }
 
-/// A node may not change its own taints, whether pods are scheduled to it, or its mark as cloned: the clone has its key.
+fn check_annotations(object: &Value, old: &Value) -> Result<(), Violation> {
+    let differs = |key: &&str| ObjectMeta::of(object).annotation(key) != ObjectMeta::of(old).annotation(key);
+    PROTECTED_ANNOTATIONS.into_iter().find(differs).map_or(Ok(()), |key| Err(Violation::NodeField(key)))
+}
+
+/// A node may not change its own taints, whether pods are scheduled to it, or its protected annotations.
 fn check_node(object: &Value, old: &Value) -> Result<(), Violation> {
-    for mark in ["sampan.dev/cloned", "sampan.dev/cloned-until"] {
-        if ObjectMeta::of(object).annotation(mark) != ObjectMeta::of(old).annotation(mark) {
-            return Err(Violation::NodeField(mark));
-        }
-    }
+    check_annotations(object, old)?;
     let given = |of: &Value, field: &str| {
         let value = of.get("spec").and_then(|spec| spec.get(field)).cloned().unwrap_or_default();
         let nothing = value == false || value.as_array().is_some_and(Vec::is_empty);

@@ -318,7 +318,7 @@ async fn a_central_node_lists_ingresses_again_at_the_first_binding_and_after_the
     application(&c, "shop", "till", &["c"]).await;
     let central = node(&c, "c");
     assert_eq!(listed(&central, INGRESSES).await, "till");
-    let mut services = follow(&central, SERVICES).await;
+    let mut policies = follow(&central, POLICIES).await;
     for (site, expected) in [(json!("a"), ""), (Value::Null, "till")] {
         let (before, watch) = (version(&c).await, follow(&central, INGRESSES).await);
         label(&c, &format!("{NAMESPACES}/shop"), SITE, site).await;
@@ -326,8 +326,8 @@ async fn a_central_node_lists_ingresses_again_at_the_first_binding_and_after_the
         assert!(is_expired(&central, INGRESSES, &before).await);
         assert_eq!(listed(&central, INGRESSES).await, expected);
     }
-    service(&c, "shop", "later").await;
-    assert_eq!(services.brief().await, "ADDED later", "the watches of other kinds go on");
+    application(&c, "shop", "later", &[]).await;
+    assert_eq!(policies.brief().await, "ADDED later", "the watches of other kinds go on");
 }
 
 #[tokio::test]
@@ -430,6 +430,11 @@ async fn a_node_cannot_attract_what_is_meant_for_others() {
     );
     let owner = json!({"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": "x", "uid": "x"}]}});
     a.patch(&own, "merge-patch", &owner).await.refusal(403, "Forbidden");
+    for key in ["sampan.dev/data-cap", "sampan.dev/data-cap-reset-day"] {
+        a.patch(&own, "merge-patch", &json!({"metadata": {"annotations": {key: "1"}}})).await.expect(403);
+        let new = json!({"metadata": {"name": "new", "annotations": {key: "1"}}});
+        node(&c, "new").post(NODES, &new).await.expect(403);
+    }
     let failing = json!([{"op": "test", "path": "/metadata/name", "value": "x"}]);
     for path in [format!("{NODES}/b1"), one(PODS, "site-b", "till-b-b1") + "/status"] {
         a.patch(&path, "json-patch", &failing).await.refusal(403, "Forbidden");
@@ -486,7 +491,7 @@ async fn a_machine_is_at_its_site_before_it_has_a_node_and_after_that_is_deleted
 }
 
 #[tokio::test]
-async fn a_sites_node_gets_only_the_pod_cidr_that_was_allocated_to_it() {
+async fn a_sites_node_gets_only_the_pod_addresses_that_were_allocated_to_it() {
     let c = fleet().await;
     let records = [
         ("/sampan/cluster-facts", json!({"cluster-cidr": "10.42.0.0/16", "node-cidr-mask-size": "24"})),
@@ -508,10 +513,57 @@ async fn a_sites_node_gets_only_the_pod_cidr_that_was_allocated_to_it() {
         ("a1", "10.42.0.0/16", 403),
         ("a1", "10.42.1.0/24", 200),
         ("c", "10.42.9.0/24", 200),
+        // This node has no allocation.
+        ("b1", "10.42.2.0/24", 403),
+        ("b1", "10.42.9.0/25", 403),
+        ("b1", "10.0.0.0/8", 403),
+        ("b1", "10.42.7.0/24", 200),
     ] {
         node(&c, name)
             .patch(&format!("{NODES}/{name}"), "merge-patch", &with(name, cidr))
             .await
             .expect(expected);
+    }
+    let mut on_host = pod("");
+    on_host["spec"]["nodeName"] = "a1".into();
+    on_host["spec"]["hostNetwork"] = true.into();
+    create(&c, PODS, "site-a", "host-a1", on_host).await;
+    settle(&c).await;
+    for (name, namespace, app, ips, expected) in [
+        ("a1", "fleet", "agent", &["10.42.2.2"][..], 403),
+        ("a1", "fleet", "agent", &["192.0.2.1"], 403),
+        ("a1", "fleet", "agent", &["10.42.1.2", "fd42::2"], 403),
+        ("a1", "fleet", "agent", &["10.42.1.2"], 200),
+        ("a1", "fleet", "agent", &["127.42.1.2"], 200),
+        ("a1", "site-a", "host", &["192.0.2.1"], 200),
+        ("b1", "fleet", "agent", &["10.42.1.2"], 403),
+        ("b1", "fleet", "agent", &["10.42.7.2"], 200),
+        ("c", "fleet", "agent", &["192.0.2.1"], 200),
+    ] {
+        let all: Value = ips.iter().map(|ip| json!({"ip": ip})).collect();
+        let (path, status) =
+            (one(PODS, namespace, &format!("{app}-{name}/status")), json!({"podIP": ips[0], "podIPs": all}));
+        node(&c, name).patch(&path, "merge-patch", &json!({"status": status})).await.expect(expected);
+    }
+}
+
+#[tokio::test]
+async fn a_central_node_publishes_a_sites_service_only_while_it_is_shared_or_its_namespace_is_unbound() {
+    let c = fleet().await;
+    let (central, path) = (node(&c, "c"), one(SERVICES, "site-a", "till-a"));
+    let patch = json!({"spec": {"type": "LoadBalancer", "externalIPs": ["192.0.2.1"], "externalTrafficPolicy": "Local"}});
+    let internal = c.get(&path).await.expect(200)["spec"].clone();
+    let published = c.patch(&path, "merge-patch", &patch).await.expect(200)["spec"].clone();
+    let mut watch = follow(&central, SERVICES).await;
+    assert_eq!(central.get(&path).await.expect(200)["spec"], internal);
+    assert_eq!(node(&c, "a1").get(&path).await.expect(200)["spec"], published);
+    for (path, key, value, expected) in [
+        (path.clone(), SHARED, json!("true"), &published),
+        (path.clone(), SHARED, Value::Null, &internal),
+        (format!("{NAMESPACES}/site-a"), SITE, Value::Null, &published),
+        (format!("{NAMESPACES}/site-a"), SITE, json!("a"), &internal),
+    ] {
+        label(&c, &path, key, value).await;
+        assert_eq!(watch.next().await.unwrap()["object"]["spec"], *expected);
     }
 }

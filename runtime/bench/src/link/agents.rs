@@ -1,6 +1,7 @@
 //! What many agents cost one server. The agents run in this process, without kubelets: each has its own identity, socket
 //! and link, a Node with a lease, and a node's watches, whose events it discards.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -90,7 +91,15 @@ pub(super) struct Agent {
     pub(super) link: Link,
     pub(super) api: ApiOverStreams,
     pub(super) router: NodeRouter,
+    /// The first address of its pod CIDR, a /24.
+    pub(super) subnet: Ipv4Addr,
     endpoint: Endpoint,
+}
+
+fn subnet(joined: &Joined) -> Option<Ipv4Addr> {
+    let range: Ipv4Addr = joined.settings.get(sampan_join::CLUSTER_CIDR)?.split_once('/')?.0.parse().ok()?;
+    let index: u32 = joined.settings.get(sampan_join::NODE_INDEX)?.parse().ok()?;
+    Some(Ipv4Addr::from_bits(range.to_bits() + (index << 8)))
 }
 
 impl Agent {
@@ -124,7 +133,8 @@ impl Agent {
         let (link, _) = Link::start(config, stop.clone()).map_err(failed)?;
         link.state().wait_for(|state| state.connected.is_some()).await.map(drop).map_err(failed)?;
         let api = ApiOverStreams::new(link.clone());
-        Ok(Self { name, link, api, router, endpoint })
+        let subnet = subnet(joined).ok_or_else(|| failed("the node got no IPv4 pod CIDR"))?;
+        Ok(Self { name, link, api, router, subnet, endpoint })
     }
 
     /// Joins the cluster, registers a ready Node, and keeps its lease.
@@ -151,7 +161,10 @@ impl Agent {
         let ready = json!({"type": "Ready", "status": "True"});
         let capacity = json!({"cpu": "1", "memory": "256Mi", "pods": "110"});
         let status = json!({"conditions": [ready], "capacity": capacity});
-        create(api, "/api/v1/nodes", json!({"metadata": {"name": name}, "status": status})).await?;
+        let cidr = format!("{}/24", agent.subnet);
+        let spec = json!({"podCIDR": cidr, "podCIDRs": [cidr]});
+        create(api, "/api/v1/nodes", json!({"metadata": {"name": name}, "spec": spec, "status": status}))
+            .await?;
         let lease =
             json!({"metadata": {"name": name}, "spec": {"holderIdentity": name, "leaseDurationSeconds": 40}});
         let renewing = api.clone();

@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::agents::Agent;
 
-/// Starts the kubelet of an agent; `number` makes the addresses of its pods unique.
-pub(super) fn start(agent: &Agent, number: usize, stop: &CancellationToken) {
+/// Starts the kubelet of an agent.
+pub(super) fn start(agent: &Agent, stop: &CancellationToken) {
     let calls = Router::new()
         .route("/sampan/v1/releases/install", post(async || r#"{"Done":[]}"#))
         .route("/sampan/v1/releases/holds", post(async || "[]"));
@@ -21,12 +21,13 @@ pub(super) fn start(agent: &Agent, number: usize, stop: &CancellationToken) {
     let client = kube::Client::new(agent.api.clone(), "default");
     let mut pods = Informer::new(Api::<Pod>::all(client.clone()), &format!("spec.nodeName={}", agent.name));
     let (token, started) = (stop.clone(), std::sync::atomic::AtomicU8::new(2));
+    let [a, b, c, _] = agent.subnet.octets();
     pods.on_change(move |change| {
         let pod = change.object();
         let status = match change {
             Change::Added(_) => {
                 let host = started.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                Some(running(pod, &format!("10.{}.{}.{host}", 128 + number / 256, number % 256)))
+                Some(running(pod, &format!("{a}.{b}.{c}.{host}")))
             }
             Change::Updated { new, .. } if new.metadata.deletion_timestamp.is_some() => None,
             Change::Updated { .. } | Change::Deleted(_) => return,

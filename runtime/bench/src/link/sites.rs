@@ -92,7 +92,7 @@ async fn join(
         namespaces.patch(&own, &PatchParams::apply("bench"), &Patch::Apply(namespace)).await?;
         let agent = Box::pin(Agent::start(cloud, token.trim(), name, "metered", stop)).await?;
         watches += agent.watch(|path| !path.starts_with("/api/v1/pods"), &watching, stop);
-        hollow::start(&agent, number, stop);
+        hollow::start(&agent, stop);
         agents.push(agent);
     }
     until("the watches", async || watching.load(Ordering::Relaxed) == watches).await?;

@@ -17,6 +17,9 @@ use super::{
 use crate::cacher::state::Change;
 use crate::cacher::{Cacher, Caches, Object, Page, Selection};
 
+/// For how many nodes that were deleted or became central the revision of that change is kept.
+const MAX_DEPARTED: usize = 64;
+
 /// See the module.
 #[derive(Default)]
 pub(in crate::cacher) struct Directory {
@@ -29,6 +32,8 @@ pub(in crate::cacher) struct Directory {
     shared: Arc<Shared>,
     /// The revision at which a node's site last changed.
     moved: HashMap<String, u64>,
+    /// The revision at which `moved` last lost the nodes without a site. Any such node may have had one before.
+    pruned: u64,
     /// The revision at which the caches were loaded, if the cluster had sites then: earlier changes are unknown.
     loaded: u64,
     is_loading: bool,
@@ -56,7 +61,7 @@ impl Directory {
             return Err(Status::unavailable("the server is reloading its watch cache"));
         }
         let scope = self.nodes.get(node).and_then(|site| self.scopes.get(site)).cloned();
-        let moved = self.moved.get(node).copied().unwrap_or_default();
+        let moved = self.moved.get(node).copied().unwrap_or(self.pruned);
         let since = scope.as_ref().map_or(0, |scope| scope.since).max(moved).max(self.loaded);
         Ok(Access { scope, since, central: self.central.clone() })
     }
@@ -137,12 +142,8 @@ impl Directory {
     pub(in crate::cacher) fn update(&mut self, caches: &Caches, outdated: Outdated, revision: u64) {
         let Outdated { nodes, mut sites, shared, central } = outdated;
         for (node, site) in &nodes {
-            let former = match site {
-                Some(site) => self.nodes.insert(node.clone(), site.clone()),
-                None => self.nodes.remove(node),
-            };
+            let former = self.move_node(node, site.as_deref(), revision);
             sites.extend(former.into_iter().chain(site.clone()));
-            self.moved.insert(node.clone(), revision);
         }
         if !self.nodes.is_empty() && (shared || self.scopes.is_empty()) {
             let shared = shared_services(caches);
@@ -171,6 +172,20 @@ impl Directory {
         if central {
             self.update_central(caches, revision);
         }
+    }
+
+    /// Records a node's new site, and returns its former one.
+    fn move_node(&mut self, node: &str, site: Option<&str>, revision: u64) -> Option<String> {
+        let former = match site {
+            Some(site) => self.nodes.insert(node.to_owned(), site.to_owned()),
+            None => self.nodes.remove(node),
+        };
+        self.moved.insert(node.to_owned(), revision);
+        if self.moved.len() > self.nodes.len() + MAX_DEPARTED {
+            self.moved.retain(|node, _| self.nodes.contains_key(node));
+            self.pruned = revision;
+        }
+        former
     }
 
     /// Computes the scope of central nodes, and brings their watchers up to date.
@@ -272,4 +287,22 @@ fn is_mirror(pod: &Object) -> bool {
     pod.write_partial(&mut text, "v1", 0);
     let partial: Value = serde_json::from_slice(&text).unwrap_or_default();
     ObjectMeta::of(&partial).annotation(MIRROR_ANNOTATION).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_nodes_are_forgotten_and_still_list_again() {
+        let mut directory = Directory::default();
+        directory.move_node("stays", Some("a"), 1);
+        for number in 1..200_u64 {
+            directory.move_node(&number.to_string(), Some("b"), 2 * number);
+            directory.move_node(&number.to_string(), None, 2 * number + 1);
+        }
+        assert!(directory.moved.len() <= 1 + MAX_DEPARTED);
+        assert!(directory.access("1").unwrap().since >= 3);
+        assert_eq!(directory.access("stays").unwrap().since, 1);
+    }
 }

@@ -14,6 +14,17 @@ use super::{NAMESPACES, NODES, PODS, SERVICE_NAME, SERVICES, SLICES, is_shared, 
 use crate::cacher::Object;
 use crate::views::View;
 
+/// The fields of a Service's spec that concern only clients outside the cluster.
+const EXTERNAL_FIELDS: [&str; 7] = [
+    "allocateLoadBalancerNodePorts",
+    "externalIPs",
+    "externalTrafficPolicy",
+    "healthCheckNodePort",
+    "loadBalancerClass",
+    "loadBalancerIP",
+    "loadBalancerSourceRanges",
+];
+
 /// The kinds that every node may list, and the gateways' table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -42,7 +53,7 @@ impl Kind {
 
     /// Whether a node publishes what it gets of this kind at its ports. Central nodes get only their part of these too.
     pub(super) fn is_published(self) -> bool {
-        matches!(self, Self::Ingresses | Self::GatewayTable)
+        matches!(self, Self::Services | Self::Ingresses | Self::GatewayTable)
     }
 
     pub(crate) fn stored_at(storage_prefix: &str) -> Option<Self> {
@@ -82,6 +93,9 @@ impl SiteFilter {
     fn visibility(&self, strategy: &dyn Strategy, object: &Object) -> Visibility {
         let (scope, namespace, name) = (&*self.scope, object.namespace(), object.name());
         let (whole, part) = match self.kind {
+            Kind::Services if scope.is_central() => {
+                (!scope.bound.contains(namespace) || is_shared(object), true)
+            }
             Kind::Services => {
                 let is_needed = is_essential(namespace, name) || scope.has_fleet_service(namespace, name);
                 (scope.owns(namespace) || is_shared(object) || is_needed, false)
@@ -131,7 +145,7 @@ impl SiteFilter {
         }
     }
 
-    fn part(&self, strategy: &dyn Strategy, object: &Object, parsed: &Parsed) -> Arc<Object> {
+    fn part(&self, strategy: &dyn Strategy, object: &Arc<Object>, parsed: &Parsed) -> Arc<Object> {
         let build =
             |value: &Value, revision| Arc::new(Object::new(strategy, object.key(), value).at(revision));
         if self.kind == Kind::Nodes {
@@ -141,7 +155,10 @@ impl SiteFilter {
         let tree = parsed.tree.get_or_init(|| object.to_value(None, 0));
         let meta = ObjectMeta::of(tree);
         let metadata = json!({"name": meta.name(), "namespace": meta.namespace(), "uid": meta.uid()});
-        let value = if self.kind == Kind::Slices {
+        let value = if self.kind == Kind::Services {
+            let Some(internal) = unpublished(tree) else { return Arc::clone(object) };
+            internal
+        } else if self.kind == Kind::Slices {
             let is_local = |endpoint: &&Value| self.scope.nodes.contains(text(endpoint, "nodeName"));
             let endpoints: Vec<&Value> = list(tree, "endpoints").iter().filter(is_local).collect();
             let mut slice = json!({
@@ -175,4 +192,23 @@ impl SiteFilter {
             _ => self.scope.differences(next).into_iter().map(|namespace| format!("{namespace}/")).collect(),
         }
     }
+}
+
+/// A Service that is reached only at its cluster IPs; `None` if it is such a one already.
+fn unpublished(service: &Value) -> Option<Value> {
+    let spec = member(service, "spec");
+    let has_node_ports = matches!(text(spec, "type"), "NodePort" | "LoadBalancer");
+    if !has_node_ports && list(spec, "externalIPs").is_empty() {
+        return None;
+    }
+    let mut spec = spec.as_object()?.clone();
+    spec.retain(|field, _| !EXTERNAL_FIELDS.contains(&field.as_str()));
+    if has_node_ports {
+        spec.insert("type".to_owned(), "ClusterIP".into());
+    }
+    let ports = spec.get_mut("ports").and_then(Value::as_array_mut);
+    for port in ports.into_iter().flatten().filter_map(Value::as_object_mut) {
+        port.remove("nodePort");
+    }
+    Some(json!({"metadata": member(service, "metadata"), "spec": spec, "status": {"loadBalancer": {}}}))
 }

@@ -4,7 +4,8 @@
 //! (`filter`), as part of a selection. When a scope changes, its watchers get an event for each object that has come into it or
 //! left it. A list or watch from an earlier revision is then refused as expired, so that its client lists again.
 //!
-//! While a namespace is bound, central nodes have a scope too, which keeps the sites' Ingresses and Gateways from them.
+//! While a namespace is bound, central nodes have a scope too, which keeps the sites' Ingresses and Gateways from them, and
+//! the node ports and external addresses of the sites' Services.
 
 mod directory;
 mod filter;

@@ -53,7 +53,7 @@ pub(super) fn is_essential(namespace: &str, service: &str) -> bool {
 }
 
 impl Scope {
-    /// Whether it is that of central nodes, which applies only to Ingresses and the gateways' table.
+    /// Whether it is that of central nodes, which applies only to the kinds that nodes publish.
     pub(super) fn is_central(&self) -> bool {
         self.site == CENTRAL
     }
