@@ -25,6 +25,9 @@ use crate::server::listener::Listener;
 
 /// The pause between tries to register.
 const RETRY: Duration = Duration::from_millis(200);
+/// After refusals that pause doubles with every so many, up to the longest.
+const REFUSALS_PER_DOUBLING: u32 = 4;
+const MAX_REFUSAL_PAUSE: Duration = Duration::from_secs(300);
 /// How often a metered node writes a status that has not changed.
 const METERED_REPORT: Duration = Duration::from_secs(24 * 3600);
 /// After this many failed tries a warning is logged.
@@ -54,12 +57,13 @@ impl NodeController {
 
     /// Registers the node; retries until it succeeds or until `shutdown`.
     pub async fn register(&self, shutdown: &CancellationToken) -> Option<Node> {
-        let mut tries = 0_u32;
+        let (mut tries, mut refusals) = (0_u32, 0);
         loop {
             tries = tries.saturating_add(1);
-            match self.try_register().await {
+            let pause = match self.try_register().await {
                 Ok(node) => return Some(node),
                 Err(error) => {
+                    let pause = registration_pause(&error, &mut refusals);
                     let error = crate::api_error::message(&error);
                     // A warning is logged only once, after several tries: the API server may still be starting.
                     if tries == WARN_AFTER_TRIES {
@@ -67,11 +71,12 @@ impl NodeController {
                     } else {
                         tracing::debug!(error, "failed to register node");
                     }
+                    pause
                 }
-            }
+            };
             tokio::select! {
                 () = shutdown.cancelled() => return None,
-                () = tokio::time::sleep(RETRY) => {}
+                () = tokio::time::sleep(pause) => {}
             }
         }
     }
@@ -308,6 +313,15 @@ impl NodeController {
     }
 }
 
+/// The pause after a failed registration. It grows only with a server's refusals: an attempt without a server costs no traffic.
+fn registration_pause(error: &kube::Error, refusals: &mut u32) -> Duration {
+    if !matches!(error, kube::Error::Api(status) if status.code != 503) {
+        return RETRY;
+    }
+    *refusals = refusals.saturating_add(1);
+    sampan_util::backoff::exponential(RETRY, MAX_REFUSAL_PAUSE, *refusals / REFUSALS_PER_DOUBLING)
+}
+
 /// Warns about labels that the API server refused: those under restricted prefixes only an administrator may set.
 fn warn_about_refused_labels(wanted: &BTreeMap<String, String>, node: &Node) {
     let held = node.metadata.labels.as_ref();
@@ -357,5 +371,16 @@ mod tests {
         };
         assert_eq!(without_heartbeats(&status("1", "True")), without_heartbeats(&status("2", "True")));
         assert_ne!(without_heartbeats(&status("1", "True")), without_heartbeats(&status("1", "False")));
+    }
+
+    #[test]
+    fn a_refused_registration_backs_off() {
+        for (code, last) in [(403, MAX_REFUSAL_PAUSE), (507, MAX_REFUSAL_PAUSE), (503, RETRY)] {
+            let error =
+                kube::Error::Api(serde_json::from_value(json!({"status": "Failure", "code": code})).unwrap());
+            let mut refusals = 0;
+            let pauses: Vec<_> = (0..50).map(|_| registration_pause(&error, &mut refusals)).collect();
+            assert_eq!((pauses[0], pauses[49]), (RETRY, last), "{code}");
+        }
     }
 }
