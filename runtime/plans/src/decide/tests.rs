@@ -471,3 +471,14 @@ fn an_agent_at_its_data_cap_gives_up_its_turn_and_is_not_polled() {
     assert_eq!((cluster.step("a"), cluster.step("b")), (Step::Pending, Step::Staging));
     assert!(!cluster.polls.iter().any(|poll| matches!(poll, Poll::Call(name, _) if name == "a")));
 }
+
+#[test]
+fn agents_at_their_data_caps_do_not_use_up_the_waves() {
+    let mut cluster = in_waves("100%");
+    for (is_capped, expected) in [(true, ["s1", "a4"]), (false, ["a1 a2", "a3 a5 a6"])] {
+        for name in ["a1", "a2", "a3", "a5", "a6"] {
+            cluster.machines.get_mut(name).unwrap().is_at_data_cap = is_capped;
+        }
+        assert_eq!(cluster.finish(), expected);
+    }
+}

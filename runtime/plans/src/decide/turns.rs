@@ -112,6 +112,8 @@ pub(super) fn advance_waves(
         // A machine is away while it restarts.
         let is_online =
             if entry.step == Step::Upgrading { !entry.is_overdue() } else { observed.is_online(&entry.name) };
+        // One at its data cap still needs the version later, so its waves must not be used up.
+        let is_online = is_online && !matches!(obstacle, Some(Obstacle::DataCap));
         let progress = progress(entry, obstacle, &observed.spec.version);
         Member { name: &entry.name, labels, progress, is_online, is_window_open: obstacle.is_none() }
     });
@@ -133,8 +135,9 @@ fn progress(entry: &Entry, obstacle: Option<&Obstacle>, version: &Version) -> Pr
         _ if entry.confirmed => Progress::Succeeded,
         (Step::Done, _) if !is_newer() => Progress::Succeeded,
         (Step::Upgrading, _) | (Step::Staging | Step::Staged, None) => Progress::Working,
-        (Step::Done | Step::Unsupported, _)
-        | (_, Some(Obstacle::Held | Obstacle::DataCap | Obstacle::TimeZone(_))) => Progress::Excluded,
+        (Step::Done | Step::Unsupported, _) | (_, Some(Obstacle::Held | Obstacle::TimeZone(_))) => {
+            Progress::Excluded
+        }
         _ => Progress::Pending,
     }
 }
