@@ -122,6 +122,11 @@ impl Client {
         Ok(())
     }
 
+    /// Records that so many bytes of a [`Self::download`] were deleted unused. Under a data plan its repetition then waits.
+    pub fn discard_download(&self, digest: &Digest, bytes: u64) {
+        self.downloads.meter.discard_download(&digest.hex(), bytes);
+    }
+
     /// Downloads a file that a server grants to this node (see [`crate::Grants`]). `output` is replaced atomically, after
     /// the digest was checked. If a server has the file `base` too, only the difference is sent. A later call continues
     /// an incomplete download, also after a restart.

@@ -386,3 +386,16 @@ async fn a_server_compiles_once_and_says_why_it_cannot() {
     let error = sampan_util::error::chain(&error);
     assert!(error.contains("no server compiled it: the server needs about"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn under_a_data_plan_a_discarded_file_is_not_requested_again_at_once() {
+    use sampan_meter::{Cap, Meter, Plan};
+    let (node, meter, digest) = (Machine::new(), Meter::default(), Digest::of(b"a"));
+    meter.set_annotated(Plan { cap: Some(Cap::Bytes(1 << 30)), reset_day: None });
+    let client = Client::new(node.images.clone(), Arc::new(Vec::<Route>::new), PullOrder::RegistryFirst)
+        .with_meter(meter);
+    let (output, stage) = (node.directory.path().join("a"), Stage::default());
+    assert_eq!(client.download(&digest, None, &output, &stage).await, Err(Error::NotFound));
+    client.discard_download(&digest, SIZE);
+    assert!(matches!(client.download(&digest, None, &output, &stage).await, Err(Error::Unavailable(_))));
+}

@@ -339,10 +339,16 @@ impl Rendering {
         matches!(self.image(name), Some(Image { content: Content::Linux(_), .. }))
     }
 
-    /// A Linux image that one of the nodes is to run, although none of them has a runtime for it.
+    /// A Linux image that one of the nodes is to run, although no node in the same place has a runtime for it.
     pub(crate) fn lacks_runtime(&self, nodes: &[Value]) -> Option<String> {
-        let mut wanted = nodes.iter().flat_map(|node| self.images_for(node, &|_| true));
-        if nodes.iter().any(has_linux) { None } else { wanted.find(|name| self.is_linux(name)) }
+        // A runtime counts only for the images that are wanted at its own site, or on central nodes if it is on one.
+        let equipped: BTreeSet<_> = nodes.iter().filter(|node| has_linux(node)).map(site_of).collect();
+        let (with, without): (Vec<_>, Vec<_>) =
+            nodes.iter().partition(|node| equipped.contains(&site_of(node)));
+        let wanted = |node: &Value| self.images_for(node, &|_| true);
+        let doubtful: BTreeSet<_> =
+            without.into_iter().flat_map(wanted).filter(|name| self.is_linux(name)).collect();
+        doubtful.into_iter().find(|name| !with.iter().any(|node| wanted(node).contains(name)))
     }
 }
 
@@ -421,6 +427,22 @@ mod tests {
             let rendering = package.render(Some(&variables), &pinned).unwrap();
             let container = &rendering.objects[0]["spec"]["containers"][0];
             assert_eq!((text(container, "/image"), text(container, "/imagePullPolicy")), (image, policy));
+        }
+    }
+
+    #[test]
+    fn a_linux_runtime_at_a_site_does_not_count_for_central_pods() {
+        let name = complete("a:1");
+        let linux = LinuxImage { name: name.clone(), digest: Digest::of(b"a"), platforms: Vec::new() };
+        let rendering = Rendering {
+            objects: vec![json!({"kind": "Pod", "spec": {"containers": [{"image": name}]}})],
+            images: vec![Image { name, pinned: String::new(), content: Content::Linux(linux), size: 0 }],
+            ..Rendering::default()
+        };
+        for (site, is_lacking) in [("", false), ("shop", true)] {
+            let labels = json!({sampan_api::sites::LABEL: site, sampan_api::images::LINUX_LABEL: "true"});
+            let nodes = [json!({"metadata": {}}), json!({"metadata": {"labels": labels}})];
+            assert_eq!(rendering.lacks_runtime(&nodes).is_some(), is_lacking, "{site}");
         }
     }
 }

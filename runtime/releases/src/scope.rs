@@ -96,8 +96,13 @@ impl Release {
     /// The same without the sites that a rendering does not reach. These get no calls, and cannot delay it.
     pub(crate) async fn nodes_for(&self, rendering: &Rendering) -> Result<Vec<Value>, ReleaseError> {
         let mut nodes = self.nodes().await?;
-        nodes.retain(|node| self.site.is_some() || rendering.reaches(node));
+        nodes.retain(|node| self.reaches(rendering, node));
         Ok(nodes)
+    }
+
+    /// Whether a rendering concerns one of [`Self::nodes`].
+    pub(crate) fn reaches(&self, rendering: &Rendering, node: &Value) -> bool {
+        self.site.is_some() || rendering.reaches(node)
     }
 
     /// The sites to which the namespaces of these objects are bound, or will be once the objects are applied.

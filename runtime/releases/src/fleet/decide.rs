@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use sampan_api::selector::{LabelSelector, SelectorError};
 
+use crate::records;
 use crate::sites::Site;
 use crate::spec::Spec;
 use crate::state::{
@@ -78,6 +79,18 @@ impl SiteState {
         self.nodes.iter().any(|node| node.is_ready)
     }
 
+    fn is_capped(&self) -> bool {
+        self.nodes.iter().any(|node| node.is_at_data_cap && !node.is_cordoned)
+    }
+
+    fn running(&self) -> Option<&RevisionKey> {
+        self.summary.as_ref()?.running.as_ref()
+    }
+
+    fn variables_key(&self) -> String {
+        records::key(&serde_json::json!(self.site.variables))
+    }
+
     /// Whether a wave can count on it: its update would wait for no node.
     fn is_online(&self) -> bool {
         self.is_reachable() && self.nodes.iter().all(|node| node.is_ready || node.is_cordoned)
@@ -89,9 +102,16 @@ impl<'a> Observed<'a> {
         self.sites.iter().filter(|(_, state)| self.selection.selector.matches(&state.site.labels))
     }
 
+    /// Whether the revision in the waves would be a downgrade for a site, and the spec allows none.
+    fn forbids_target(&self, status: &Status, state: &SiteState) -> bool {
+        !self.spec.allow_downgrade
+            && state.running().is_some_and(|running| status.ahead_of_target().contains(running))
+    }
+
     /// A site as the waves of a revision see it.
     fn member(
         &self,
+        status: &Status,
         name: &'a str,
         state: &'a SiteState,
         target: &RevisionKey,
@@ -106,14 +126,15 @@ impl<'a> Observed<'a> {
         // A site whose downloads wait for the next month must neither hold up its wave nor miss its time limit.
         let has_images =
             summary.running.as_ref() == Some(target) || step.is_some_and(|step| step > Step::Preparing);
-        let is_capped = state.nodes.iter().any(|node| node.is_at_data_cap && !node.is_cordoned);
-        let is_online = state.is_online() && (has_images || !is_capped);
+        let is_online = state.is_online() && (has_images || !state.is_capped());
         let progress =
             match (failure.or(opening.err().filter(|_| is_online).map(|error| error.to_string())), step) {
                 _ if summary.running.as_ref() == Some(target) => Progress::Succeeded,
                 _ if state.site.is_held || state.site.pins.contains_key(self.release) => Progress::Excluded,
+                _ if self.forbids_target(status, state) => Progress::Excluded,
                 (Some(why), _) => Progress::Failed(why),
                 (None, Some(Step::Applying)) => Progress::Working,
+                (None, Some(_)) if summary.awaits_wave => Progress::Pending,
                 (None, Some(Step::Waiting)) if !is_window_open => Progress::Pending,
                 (None, Some(_)) if is_online => Progress::Working,
                 (None, _) => Progress::Pending,
@@ -128,13 +149,16 @@ pub(super) fn decide(status: &mut Status, observed: &Observed<'_>, now: Timestam
     let (mut events, newest) = (Vec::new(), status.newest().cloned());
     if let Some(newest) = &newest {
         let (key, version) = (newest.key(), &newest.bundle.version);
-        let members: Vec<_> =
-            observed.selected().map(|(name, state)| observed.member(name, state, &key, now)).collect();
+        let members: Vec<_> = observed
+            .selected()
+            .map(|(name, state)| observed.member(status, name, state, &key, now))
+            .collect();
         let rollout = status.rollout.get_or_insert_default();
         let wave = rollout.waves.current();
         // Otherwise the waves rest: their revision was withdrawn, or the Release is suspended.
         let is_active = rollout.is_for(newest) && rollout.invalid.is_none();
         let verdict = is_active.then(|| rollout.waves.advance(&observed.selection.policy, &members, now));
+        record_late(rollout, observed);
         rollout.sites = count(rollout, &members, observed);
         let sites = describe(rollout.sites, &members, observed);
         rollout.message = match &verdict {
@@ -152,6 +176,15 @@ pub(super) fn decide(status: &mut Status, observed: &Observed<'_>, now: Timestam
     }
     record_needs(status.rollout.get_or_insert_default(), observed);
     events
+}
+
+/// Records the variables of the sites that have missed the time limit. A change of them allows another attempt.
+fn record_late(rollout: &mut Rollout, observed: &Observed<'_>) {
+    let late = rollout.waves.late();
+    rollout.late.retain(|name, _| late.contains(name));
+    for (name, state) in late.iter().filter_map(|name| observed.sites.get_key_value(name)) {
+        rollout.late.entry(name.clone()).or_insert_with(|| state.variables_key());
+    }
 }
 
 /// Whether a site that runs the newest revision is online and not ready.
@@ -246,17 +279,20 @@ pub(super) fn assign(status: &Status, observed: &Observed<'_>, name: &str, state
         return Assignment { wanted, restriction, ..following };
     }
     let next = status.next.as_ref().map(|next| &next.revision);
-    if let Some(next) = next.filter(|next| rollout.is_for(next) && rollout.waves.admits(name)) {
-        return Assignment { wanted: Some(next.clone()), ..following };
-    }
+    let target = next.filter(|next| rollout.is_for(next) && !observed.forbids_target(status, state));
+    let is_admitted = rollout.waves.admits(name)
+        || rollout.late.get(name).is_some_and(|then| *then != state.variables_key());
+    // Only its preparation shows whether a site at its data cap needs downloads, and so whether a wave can take it.
+    let is_behind = target.zip(state.running()).is_some_and(|(target, running)| target.key() != *running);
+    let awaits_wave = !is_admitted && !rollout.is_stopped && is_behind && state.is_capped();
+    let candidate = target.filter(|_| is_admitted || awaits_wave).cloned();
     // A site goes back from a revision that the source has withdrawn only if downgrades are allowed.
     let is_withdrawn = next.is_none() && status.available.is_none() && status.variables_error.is_none();
-    let mut ahead: Vec<_> =
-        rollout.target.iter().map(Revision::key).chain(rollout.abandoned.clone()).collect();
-    let good = status.current.as_ref().map(Revision::key);
-    ahead.retain(|key| Some(key) != good.as_ref() && !(is_withdrawn && observed.spec.allow_downgrade));
-    let restriction = (good.is_none() && next.is_some()).then(|| "the site waits for its wave".to_owned());
-    Assignment { wanted: status.current.clone(), ahead, restriction, ..following }
+    let ahead =
+        if is_withdrawn && observed.spec.allow_downgrade { Vec::new() } else { status.ahead_of_good() };
+    let has_nothing = status.current.is_none() && next.is_some() && candidate.is_none();
+    let restriction = has_nothing.then(|| "the site waits for its wave".to_owned());
+    Assignment { candidate, awaits_wave, wanted: status.current.clone(), ahead, restriction, ..following }
 }
 
 /// The revision for a site that is pinned to a version. An old bundle gets the Release's present variables.

@@ -23,6 +23,9 @@ struct Cluster {
     statuses: BTreeMap<String, Status>,
     /// The version that never gets ready. Neither does any at a site with the variable `BROKEN`.
     broken: &'static str,
+    /// The sites whose downloads do not end.
+    stalled: &'static str,
+    now: Timestamp,
 }
 
 fn stored(status: &mut Status) {
@@ -33,8 +36,16 @@ fn stored(status: &mut Status) {
 impl Cluster {
     fn new(names: &str, spec: Value) -> Self {
         let (spec, status) = (sampan_client::from_json(&spec).unwrap(), Status::default());
-        let mut cluster =
-            Self { spec, common: "", status, sites: BTreeMap::new(), statuses: BTreeMap::new(), broken: "" };
+        let mut cluster = Self {
+            spec,
+            common: "",
+            status,
+            sites: BTreeMap::new(),
+            statuses: BTreeMap::new(),
+            broken: "",
+            stalled: "",
+            now: NOW,
+        };
         names.chars().for_each(|name| cluster.plug(&name.to_string(), true));
         cluster
     }
@@ -78,7 +89,7 @@ impl Cluster {
         let selection = Selection::of(&self.spec).unwrap();
         let observed =
             Observed { release: "shop", spec: &self.spec, selection: &selection, sites: &self.sites };
-        decide(&mut self.status, &observed, NOW);
+        decide(&mut self.status, &observed, self.now);
         stored(&mut self.status);
         let mut switched = String::new();
         for (name, state) in self.sites.iter().filter(|(_, state)| state.is_reachable()) {
@@ -87,7 +98,7 @@ impl Cluster {
                 self.statuses.entry(name.clone()).or_default(),
             );
             status.site = Some(name.clone());
-            status.follow(&assignment, &records::key(&json!(assignment.variables)), 1, NOW);
+            status.follow(&assignment, &records::key(&json!(assignment.variables)), 1, self.now);
             if let Some(next) = status.next.clone() {
                 assert!(self.status.bundles().any(|kept| *kept == next.revision.bundle));
                 let is_broken = next.revision.bundle.version == self.broken
@@ -98,15 +109,17 @@ impl Cluster {
                 let window = self.spec.window.in_zone(assignment.time_zone.as_deref());
                 let report = match next.step {
                     Step::Preparing if next.has_leftovers => Report::LeftoversRemoved,
+                    Step::Preparing if self.stalled.contains(name.as_str()) => Report::Pending(String::new()),
                     Step::Preparing => Report::Prepared(Naming::Pinned, BTreeSet::new()),
                     Step::Checking if is_invalid => Report::Failed("it is invalid".into()),
                     Step::Waiting if window.next_opening(NOW) != Ok(None) => Report::Pending(String::new()),
+                    Step::Waiting if status.awaits_wave => Report::Pending(String::new()),
                     Step::Waiting => Report::Cleared(Switch::default()),
                     Step::Verifying if is_broken => Report::Failed("it broke".into()),
                     _ => Report::Done,
                 };
                 switched.push_str(if next.step == Step::Applying { name } else { "" });
-                status.advance(&next, &report, NOW);
+                status.advance(&next, &report, self.now);
             }
             stored(status);
         }
@@ -120,6 +133,25 @@ impl Cluster {
         self.round();
         assert_eq!((&self.status, &self.statuses), (&before.0, &before.1));
         groups
+    }
+
+    fn run_until(&mut self, name: &str, step: Step) {
+        assert!((0..50).any(|_| {
+            self.round();
+            self.statuses[name].next.as_ref().is_some_and(|next| next.step == step)
+        }));
+    }
+
+    fn cap(&mut self, name: &str) {
+        self.sites.get_mut(name).unwrap().nodes[0].is_at_data_cap = true;
+    }
+
+    fn break_in_probation(&mut self, name: &str) {
+        let sample = crate::health::Sample { fault: Some("it broke".into()), ..Default::default() };
+        let limits =
+            crate::state::ProbationLimits { period: Duration::from_secs(60), ready_timeout: Duration::ZERO };
+        let lap = crate::state::Stopwatch::new(Instant::now()).lap(&sample, limits, Instant::now());
+        self.statuses.get_mut(name).unwrap().supervise(&sample, lap, limits, self.now);
     }
 
     /// The version of each site.
@@ -137,8 +169,12 @@ impl Cluster {
 #[test]
 fn no_wave_waits_for_a_site_at_its_data_cap() {
     let mut cluster = Cluster::running("abcde");
-    cluster.sites.get_mut("a").unwrap().nodes[0].is_at_data_cap = true;
-    assert_eq!(cluster.release("2"), ["b", "cd", "e", "a"]);
+    cluster.cap("a");
+    cluster.stalled = "a";
+    assert_eq!(cluster.release("2"), ["b", "cd", "e"]);
+    cluster.says("Ready", "1 offline");
+    cluster.stalled = "";
+    assert_eq!(cluster.settle(), ["a"]);
 }
 
 #[test]
@@ -269,11 +305,7 @@ fn a_version_that_breaks_during_the_probation_is_not_good_any_more() {
     cluster.plug("c", false);
     cluster.release("2");
     cluster.says("Ready", "version 2");
-    let sample = crate::health::Sample { fault: Some("it broke".into()), ..Default::default() };
-    let limits =
-        crate::state::ProbationLimits { period: Duration::from_secs(60), ready_timeout: Duration::ZERO };
-    let lap = crate::state::Stopwatch::new(Instant::now()).lap(&sample, limits, Instant::now());
-    cluster.statuses.get_mut("a").unwrap().supervise(&sample, lap, limits, NOW);
+    cluster.break_in_probation("a");
     cluster.settle();
     cluster.says("Stopped", "it broke during its probation");
     cluster.plug("c", true);
@@ -317,4 +349,115 @@ fn a_site_that_waits_for_its_first_wave_does_not_miss_a_bundle() {
     cluster.offer("1");
     cluster.round();
     assert_eq!(cluster.statuses["b"].message, "nothing is installed yet; the site waits for its wave");
+}
+
+#[test]
+fn sites_at_their_data_caps_follow_the_waves_if_they_need_no_downloads() {
+    let mut cluster = Cluster::running("abcd");
+    ["a", "b", "c", "d"].into_iter().for_each(|name| cluster.cap(name));
+    assert_eq!(cluster.release("2"), ["a", "bc", "d"]);
+}
+
+#[test]
+fn a_prepared_site_at_its_data_cap_keeps_its_turn_while_it_repeats_its_checks() {
+    let mut cluster = Cluster::running("abc");
+    cluster.offer("2");
+    cluster.run_until("a", Step::Waiting);
+    cluster.cap("a");
+    let status = cluster.statuses.get_mut("a").unwrap();
+    status.advance(&status.next.clone().unwrap(), &Report::Stale, NOW);
+    assert_eq!(cluster.settle(), ["a", "bc"]);
+}
+
+#[test]
+fn a_new_or_returning_site_that_refuses_the_version_in_the_waves_gets_the_good_one() {
+    for (names, broken, invalid) in [("b", "3", ""), ("b", "", "3"), ("ab", "3", ""), ("ab", "", "3")] {
+        let mut cluster = Cluster::running(names);
+        cluster.plug("a", false);
+        cluster.release("2");
+        cluster.plug("a", true);
+        cluster.site("a").variables.insert("INVALID".into(), invalid.into());
+        cluster.broken = broken;
+        cluster.release("3");
+        cluster.says("Stopped", "version 3");
+        assert_eq!(cluster.versions(), "22", "{names} {broken}");
+    }
+}
+
+#[test]
+fn a_new_site_completes_its_first_release_when_the_rollout_stops() {
+    let mut cluster = Cluster::new("a", json!({"siteSelector": {}, "rolloutPolicy": {}}));
+    cluster.release("1");
+    cluster.site("a").variables.insert("BROKEN".into(), String::new());
+    cluster.offer("2");
+    cluster.round();
+    cluster.plug("b", true);
+    assert_eq!((cluster.settle(), cluster.versions()), (vec!["a".into(), "b".into()], "12".into()));
+    cluster.says("Stopped", "version 2");
+}
+
+/// Sites of which `a` and `c` run version 2, which `b` has stopped.
+fn stopped_at_version_2() -> Cluster {
+    let mut cluster = Cluster::running("abc");
+    cluster.site("b").variables.insert("INVALID".into(), "2".into());
+    cluster.stalled = "b";
+    cluster.release("2");
+    cluster.stalled = "";
+    cluster.settle();
+    assert_eq!((cluster.versions().as_str(), cluster.status.phase.as_str()), ("212", "Stopped"));
+    cluster
+}
+
+#[test]
+fn a_site_leaves_an_abandoned_version_only_while_a_later_one_is_good() {
+    for (breaks, expected) in [(false, "333"), (true, "232")] {
+        let mut cluster = stopped_at_version_2();
+        cluster.plug("c", false);
+        cluster.release("3");
+        if breaks {
+            cluster.break_in_probation("a");
+        }
+        cluster.plug("c", true);
+        cluster.settle();
+        assert_eq!(cluster.versions(), expected);
+    }
+}
+
+#[test]
+fn a_change_of_the_releases_variables_downgrades_no_site() {
+    let mut cluster = stopped_at_version_2();
+    cluster.release("1");
+    for common in ["new", "newer"] {
+        cluster.common = common;
+        assert_eq!((cluster.settle(), cluster.versions()), (vec!["b".into()], "212".into()));
+    }
+    cluster.spec.allow_downgrade = true;
+    assert_eq!((cluster.settle(), cluster.versions()), (vec!["ac".into()], "111".into()));
+}
+
+#[test]
+fn after_a_stop_a_site_that_was_late_switches_only_if_its_variables_change() {
+    let mut cluster = Cluster::running("ab");
+    cluster.stalled = "a";
+    cluster.release("2");
+    cluster.now += Duration::from_secs(25 * 3600);
+    cluster.settle();
+    cluster.says("Stopped", "has not ended");
+    cluster.stalled = "";
+    assert!(cluster.settle().is_empty());
+    cluster.site("a").variables.insert("NEW".into(), String::new());
+    assert_eq!((cluster.settle(), cluster.versions()), (vec!["a".into(), "b".into()], "22".into()));
+}
+
+#[test]
+fn a_site_checks_a_rejected_version_ever_more_rarely_and_keeps_its_images() {
+    let (mut cluster, mut minutes) = (stopped_at_version_2(), BTreeSet::new());
+    for _ in 0..8 {
+        cluster.now += Duration::from_secs(600);
+        cluster.settle();
+        let status = &cluster.statuses["b"];
+        assert!(status.bundles().any(|bundle| bundle.version == "2"));
+        minutes.insert(status.rejected[0].time.duration_since(NOW).as_mins());
+    }
+    assert_eq!(minutes, [10, 30, 70].into());
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use sampan_cri::{ImageError, ImageInfo, ImageService as _, Progress};
 use sampan_images::single_flight::Stage;
@@ -23,6 +24,11 @@ fn image_outcome(error: ImageError) -> Outcome {
         ImageError::Unsupported { .. } | ImageError::InvalidName { .. } => Outcome::Failed(error.to_string()),
         _ => Outcome::Working(error.to_string()),
     }
+}
+
+/// The size of a file; 0 if it is missing.
+fn file_size(path: &Path) -> u64 {
+    path.metadata().map_or(0, |metadata| metadata.len())
 }
 
 /// Runs work on the node's images on a thread that may block.
@@ -76,10 +82,18 @@ impl Installer {
                     .any(|image| image.pinned == *name || (image.name == *name && !taken.contains(name)))
             };
             let keep = held.filter(|name| !is_new(name)).collect();
+            new.iter().for_each(|image| self.discard_image(image));
             self.remove_unneeded(order, &keep).await?;
             return Err(full);
         }
         Ok(taken)
+    }
+
+    /// Delays the next download of an image that is removed unused. The files of a Linux image stay.
+    fn discard_image(&self, image: &Image) {
+        if let Content::Wasm { blobs, .. } = &image.content {
+            blobs.iter().for_each(|blob| self.servers.discard_download(blob, image.size));
+        }
     }
 
     /// The images of an order whose content the node does not have yet.
@@ -156,16 +170,21 @@ impl Installer {
             files
                 .insert(missing.part, self.file(order, &missing.part, missing.base.as_deref(), stage).await?);
         }
-        let (image, downloads) = (image.clone(), self.downloads(order));
+        let (image, downloads, servers) = (image.clone(), self.downloads(order), Arc::clone(&self.servers));
         blocking(move || {
+            let downloaded = files.iter().filter(|(_, file)| file.starts_with(&downloads));
+            let downloaded: Vec<_> =
+                downloaded.map(|(digest, file)| (digest, file, file_size(file))).collect();
             let stored = libraries.store(ImageKind::Program, &name, &image, &|part| {
                 files.get(part).cloned().unwrap_or_default()
             });
             // After an error they may be damaged, or the disk needs their space.
-            files
-                .values()
-                .filter(|file| file.starts_with(&downloads))
-                .for_each(|file| drop(durable::remove(file)));
+            for (digest, file, size) in downloaded {
+                if stored.is_err() {
+                    servers.discard_download(digest, size);
+                }
+                drop(durable::remove(file));
+            }
             stored?;
             // As an import, the image is neither collected nor looked for in a registry.
             libraries.programs.copy_image_from(&libraries.programs, &name.to_string()).map(drop)
@@ -224,6 +243,8 @@ impl Installer {
                 continue;
             }
             let (file, expected) = (self.file(order, &code.file, None, stage).await?, code.file);
+            let download = self.downloads(order).join(code.file.hex());
+            let size = file_size(&download);
             // The node will run this as native code, and a disk may have changed it since it was verified.
             let checked = file.clone();
             let found = move || {
@@ -233,7 +254,10 @@ impl Installer {
                 Some((digest, _)) if digest == expected => self.wasm.adopt_code(&code.module, &file).await,
                 _ => Err(ArtifactError::Incompatible("its file is damaged".to_owned())),
             };
-            drop(durable::remove(&self.downloads(order).join(code.file.hex())));
+            if adopted.is_err() {
+                self.servers.discard_download(&code.file, size);
+            }
+            drop(durable::remove(&download));
             match adopted {
                 Ok(()) => {}
                 Err(ArtifactError::Incompatible(why)) => {

@@ -6,6 +6,7 @@
 
 mod offer;
 mod probation;
+mod rejection;
 mod rollout;
 mod site;
 mod summary;
@@ -35,8 +36,6 @@ pub(crate) use update::{Hooks, Report, Step, Switch, Update};
 
 /// How many failures are remembered.
 const MAX_FAILURES: usize = 16;
-/// After this time a rejected update is checked again: the cluster may have changed.
-const REJECTION_TTL: Duration = Duration::from_secs(600);
 
 /// The `status` of a Release.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -87,6 +86,15 @@ pub(crate) struct Status {
     /// Whether `current` is a site's first release, whose trial another update has ended.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unproven: bool,
+    /// Whether the site's update must not switch, because no wave has admitted it yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_wave: bool,
+    /// The bundle that the site has rejected and will check again. Its nodes keep the images meanwhile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rejected_bundle: Option<Bundle>,
+    /// How often the site has checked a rejected update again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rechecks: Option<u32>,
     /// Whether the spec has any field; `bundle apply` sees only the status.
     pub(crate) configured: bool,
     pub(crate) observed_generation: i64,
@@ -253,10 +261,14 @@ impl Status {
         }
     }
 
-    /// Their bundles, the available one, and those of the sites.
+    /// Their bundles, the available or rejected one, and those of the sites.
     pub(crate) fn bundles(&self) -> impl Iterator<Item = &Bundle> {
         let of_sites = self.rollout.iter().flat_map(|rollout| &rollout.bundles);
-        self.revisions().map(|revision| &revision.bundle).chain(&self.available).chain(of_sites)
+        self.revisions()
+            .map(|revision| &revision.bundle)
+            .chain(&self.available)
+            .chain(&self.rejected_bundle)
+            .chain(of_sites)
     }
 
     /// Takes over a bundle that was applied without a Release; returns whether there was no release yet.
@@ -270,19 +282,6 @@ impl Status {
             self.next = Some(Update::new(revision, Step::Applying, now));
         }
         is_first
-    }
-
-    /// Forgets the rejections that are old, or belong to another spec.
-    fn expire_rejections(&mut self, generation: i64, now: Timestamp) {
-        if std::mem::replace(&mut self.observed_generation, generation) != generation {
-            self.rejected.clear();
-        }
-        // A bundle without a record would only be rejected again.
-        let refused = self.available.as_ref().filter(|available| available.refusal.is_some());
-        self.rejected.retain(|rejected| {
-            refused.is_some_and(|refused| refused.digest == rejected.digest)
-                || now.duration_since(rejected.time).unsigned_abs() < REJECTION_TTL
-        });
     }
 
     /// Begins, replaces or drops the update, as far as it has not touched anything.
@@ -373,7 +372,10 @@ impl Status {
                 next.begin(Step::Checking, None, now);
             }
             (Step::Checking, Report::Done) => next.begin(Step::Waiting, None, now),
-            (Step::Waiting, Report::Stale) => next.begin(Step::Preparing, None, now),
+            (Step::Waiting, Report::Stale) => {
+                next.was_prepared = true;
+                next.begin(Step::Preparing, None, now);
+            }
             (Step::Waiting, Report::Cleared(switch)) => {
                 Switch { snapshot: next.snapshot, post_hooks: next.post_hooks, exempt: next.exempt, .. } =
                     switch.clone();
@@ -429,7 +431,7 @@ impl Status {
         self.rejected.retain(|rejected| rejected.digest != revision.bundle.digest);
         self.make_current(revision);
         (self.next, self.owed_hooks, self.last_update_failed) = (None, None, false);
-        self.is_unproven = false;
+        (self.is_unproven, self.rechecks) = (false, None);
     }
 
     fn fail(&mut self, update: &Update, why: &str, now: Timestamp) -> Vec<PendingEvent> {

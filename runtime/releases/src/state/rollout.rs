@@ -2,7 +2,7 @@
 //!
 //! Its update never leaves the first step. It ends when the waves have passed, which makes its revision the current one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -23,9 +23,13 @@ pub(crate) struct Rollout {
     pub(crate) sites: SiteCounts,
     /// The revision that was current before the waves passed.
     pub(crate) before: Option<Revision>,
-    /// The revisions since the current one whose waves have not passed. Some sites may run them.
+    /// The revisions before the target whose waves have not passed. Some sites may run them. They stay after the target
+    /// has passed, because it may still stop being good.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) abandoned: Vec<RevisionKey>,
+    /// The sites that have missed the time limit, each with the key of the variables that it had then.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) late: BTreeMap<String, String>,
     /// The bundles that sites may need, and the keys of the variables.
     pub(crate) bundles: Vec<Bundle>,
     pub(crate) variables: BTreeSet<String>,
@@ -81,18 +85,44 @@ impl Status {
         self.next.as_ref().map(|next| &next.revision).or(self.current.as_ref())
     }
 
+    /// Whether the target of the waves has passed them, and is still good.
+    fn has_passed(&self) -> bool {
+        let both = self.rollout.as_ref().zip(self.current.as_ref());
+        both.is_some_and(|(rollout, current)| rollout.waves.is_complete() && rollout.is_for(current))
+    }
+
+    /// The abandoned revisions that are later than the target of the waves, which only changes the good one's variables.
+    pub(crate) fn ahead_of_target(&self) -> Vec<RevisionKey> {
+        let Some(rollout) = &self.rollout else { return Vec::new() };
+        let base = if self.has_passed() { &rollout.before } else { &self.current };
+        match (base, &rollout.target) {
+            (Some(base), Some(target))
+                if base.bundle.digest == target.bundle.digest && !base.is_same(target) =>
+            {
+                rollout.abandoned.iter().filter(|key| key.digest != target.bundle.digest).cloned().collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// The revisions that sites may run, and that are later than the good one.
+    pub(crate) fn ahead_of_good(&self) -> Vec<RevisionKey> {
+        let Some(rollout) = self.rollout.as_ref().filter(|_| !self.has_passed()) else {
+            return self.ahead_of_target();
+        };
+        let good = self.current.as_ref().map(Revision::key);
+        let all = rollout.target.iter().map(Revision::key).chain(rollout.abandoned.iter().cloned());
+        all.filter(|key| Some(key) != good.as_ref()).collect()
+    }
+
     /// Gives the update in progress its own waves, unless it has them.
     pub(crate) fn begin_waves(&mut self) {
+        let mut abandoned = self.ahead_of_good();
         let rollout = self.rollout.get_or_insert_default();
         let Some(next) = self.next.as_ref().filter(|next| !rollout.is_for(&next.revision)) else { return };
-        let replaced = rollout.target.replace(next.revision.clone());
-        let is_good =
-            |revision: &Revision| self.current.as_ref().is_some_and(|current| current.is_same(revision));
-        if let Some(replaced) = replaced.filter(|replaced| !is_good(replaced)) {
-            rollout.abandoned.retain(|known| *known != replaced.key());
-            rollout.abandoned.insert(0, replaced.key());
-            rollout.abandoned.truncate(MAX_ABANDONED);
-        }
+        abandoned.retain(|key| *key != next.revision.key());
+        abandoned.truncate(MAX_ABANDONED);
+        (rollout.target, rollout.abandoned) = (Some(next.revision.clone()), abandoned);
         (rollout.waves, rollout.is_stopped) = (Waves::default(), false);
     }
 
@@ -104,7 +134,6 @@ impl Status {
         let was_stopped = std::mem::replace(&mut rollout.is_stopped, matches!(verdict, Verdict::Stopped(_)));
         match verdict {
             Verdict::Complete if self.next.is_some() => {
-                rollout.abandoned.clear();
                 rollout.before.clone_from(&self.current);
                 self.take_available(&target);
                 self.make_current(&target);

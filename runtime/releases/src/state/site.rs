@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use sampan_bundle::Variables;
 use serde::{Deserialize, Serialize};
 
-use super::{Bundle, Desired, Failure, PendingEvent, Revision, Status, Step};
+use super::{Bundle, Desired, Failure, PendingEvent, Revision, Status, Step, Update};
 
 /// Separates the two keys in a site's [`Revision::variables`].
 const SEPARATOR: char = '+';
@@ -27,7 +27,11 @@ pub(crate) struct RevisionKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Assignment {
     pub(crate) is_selected: bool,
-    /// The Release's revision that the site is to run; `None`: the one that it has.
+    /// The revision in the waves, if the site is to try it.
+    pub(crate) candidate: Option<Revision>,
+    /// Whether the site may only prepare that one.
+    pub(crate) awaits_wave: bool,
+    /// The revision that the site is to run without a candidate, or if it refuses that; `None`: the one that it has.
     pub(crate) wanted: Option<Revision>,
     /// Later revisions than that, which a site keeps once it runs them.
     pub(crate) ahead: Vec<RevisionKey>,
@@ -49,8 +53,10 @@ pub(crate) struct SiteSummary {
     /// The version of that or of the failed one.
     pub(crate) version: Option<String>,
     pub(crate) is_ready: bool,
-    /// The update in progress. The steps from the switch on are all [`Step::Applying`].
+    /// The update in progress. The steps from the switch on are all [`Step::Applying`], and a repeated preparation is
+    /// [`Step::Checking`].
     pub(crate) next: Option<(RevisionKey, Step)>,
+    pub(crate) awaits_wave: bool,
     /// The revisions that were rejected or have failed, with the causes.
     pub(crate) failures: Vec<(RevisionKey, String)>,
     /// The bundles and the Release's variables that the site may still read.
@@ -70,6 +76,12 @@ impl Revision {
     }
 }
 
+impl Failure {
+    fn key(&self) -> RevisionKey {
+        RevisionKey::new(&self.digest, self.variables.as_deref().unwrap_or_default())
+    }
+}
+
 impl Status {
     fn running(&self) -> Option<RevisionKey> {
         let has_failed = |current: &&Revision| self.failed.iter().any(|failure| failure.concerns(current));
@@ -77,15 +89,28 @@ impl Status {
         self.current.as_ref().filter(|current| !is_in_doubt && !has_failed(current)).map(Revision::key)
     }
 
+    /// Whether the site runs one of these revisions, or has one on trial.
+    fn has_any(&self, keys: &[RevisionKey]) -> bool {
+        let switched = self.next.iter().filter(|next| next.has_switched()).map(|next| &next.revision);
+        let installed = self.current.iter().chain(switched).map(Revision::key);
+        let intact = installed.filter(|key| self.failed.iter().all(|failure| failure.key() != *key));
+        intact.chain(self.running()).any(|key| keys.contains(&key))
+    }
+
     /// Forgets the rejections with other variables of the site, and those of revisions that it is no longer to run.
     fn drop_outdated_rejections(&mut self, assignment: &Assignment, own: &str) {
-        let revisions = self.current.iter().chain(&assignment.wanted);
-        let keys: Vec<_> = revisions.map(Revision::key).chain(assignment.ahead.iter().cloned()).collect();
+        let Assignment { candidate, wanted, ahead, .. } = assignment;
+        let revisions = self.current.iter().chain(wanted).chain(candidate);
+        let ahead = ahead.iter().filter(|_| candidate.is_none()).cloned();
+        let keys: Vec<_> = revisions.map(Revision::key).chain(ahead).collect();
+        let (before, is_resting) = (self.rejected.len(), wanted.is_none() && candidate.is_none());
         self.rejected.retain(|rejected| {
             let variables = rejected.variables.as_deref().unwrap_or_default();
-            let key = RevisionKey::new(&rejected.digest, variables);
-            split_variables(variables).1 == own && (assignment.wanted.is_none() || keys.contains(&key))
+            split_variables(variables).1 == own && (is_resting || keys.contains(&rejected.key()))
         });
+        if self.rejected.len() < before {
+            self.rechecks = None;
+        }
     }
 
     /// [`Self::plan`] for a site. `own` is the key of its own variables.
@@ -101,10 +126,16 @@ impl Status {
         self.restriction.clone_from(&assignment.restriction);
         let with_own =
             |revision: &Revision| format!("{}{SEPARATOR}{own}", split_variables(&revision.variables).0);
-        let is_ahead = self.running().is_some_and(|running| assignment.ahead.contains(&running));
-        let wanted = (assignment.wanted.as_ref().filter(|_| !is_ahead))
-            .map(|wanted| Revision { variables: with_own(wanted), ..wanted.clone() })
-            .filter(|wanted| !self.is_refused(wanted));
+        let at_site = |revision: &Revision| Revision { variables: with_own(revision), ..revision.clone() };
+        let candidate = assignment.candidate.as_ref().map(at_site);
+        let otherwise = assignment.wanted.as_ref().filter(|_| !self.has_any(&assignment.ahead)).map(at_site);
+        let is_rejected =
+            |revision: &&Revision| self.rejected.iter().any(|rejected| rejected.concerns(revision));
+        self.rejected_bundle =
+            candidate.iter().chain(&otherwise).find(is_rejected).map(|revision| revision.bundle.clone());
+        let candidate = candidate.filter(|candidate| !self.is_refused(candidate));
+        self.awaits_wave = assignment.awaits_wave && candidate.is_some();
+        let wanted = candidate.or(otherwise.filter(|wanted| !self.is_refused(wanted)));
         let variables = wanted.as_ref().or(self.current.as_ref()).map(with_own).unwrap_or_default();
         // A first release whose trial was cut short is tried again, also if the variables are changed back.
         let needs_trial = self.is_unproven && !assignment.is_suspended;
@@ -125,17 +156,17 @@ impl Status {
     }
 
     pub(crate) fn site_summary(&self) -> SiteSummary {
-        let cause = |failure: &Failure| {
-            (
-                RevisionKey::new(&failure.digest, failure.variables.as_deref().unwrap_or_default()),
-                failure.message.clone(),
-            )
+        let cause = |failure: &Failure| (failure.key(), failure.message.clone());
+        let step = |next: &Update| match next.step {
+            Step::Preparing if next.was_prepared => Step::Checking,
+            step => step.min(Step::Applying),
         };
         SiteSummary {
             running: self.running(),
             version: self.current.as_ref().map(|current| current.bundle.version.clone()),
             is_ready: self.unready.is_none(),
-            next: self.next.as_ref().map(|next| (next.revision.key(), next.step.min(Step::Applying))),
+            next: self.next.as_ref().map(|next| (next.revision.key(), step(next))),
+            awaits_wave: self.awaits_wave,
             failures: self.rejected.iter().chain(&self.failed).map(cause).collect(),
             bundles: self.bundles().chain(&self.previous).cloned().collect(),
             variables: self.revisions().map(|revision| revision.key().variables).collect(),

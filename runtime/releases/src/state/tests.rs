@@ -2,6 +2,7 @@
 
 use tokio::time::Instant;
 
+use super::rejection::REJECTION_TTL;
 use super::*;
 use crate::health::{Exit, Restarts, Sample};
 

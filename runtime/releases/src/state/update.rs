@@ -42,6 +42,9 @@ pub(crate) struct Update {
     /// Whether nodes may still have the images of an update that this one has displaced.
     #[serde(default)]
     pub(crate) has_leftovers: bool,
+    /// Whether it has waited with all its images, and repeats its checks before the switch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_prepared: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -124,6 +127,7 @@ impl Update {
             exempt: BTreeSet::new(),
             clock: Clock::default(),
             has_leftovers: false,
+            was_prepared: false,
         }
     }
 

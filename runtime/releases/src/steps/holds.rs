@@ -10,6 +10,7 @@ use crate::api::{Release, escape};
 use crate::error::ReleaseError;
 use crate::installer::HOLDS;
 use crate::node_call::{self, CallError};
+use crate::package::Rendering;
 use crate::state::Revision;
 use crate::workloads::{is, items, site_of, text};
 
@@ -55,13 +56,20 @@ impl Release {
         }
     }
 
-    /// Who holds the update to a revision, for a message; `None` if nobody does. Sites that it does not reach have no say.
-    pub(super) async fn holders(&self, revision: &Revision) -> Result<Option<String>, ReleaseError> {
+    /// Who holds the update to a revision, for a message; `None` if nobody does. Sites that neither it nor the running
+    /// one reaches have no say.
+    pub(super) async fn holders(
+        &self,
+        revision: &Revision,
+        running: Option<&Revision>,
+    ) -> Result<Option<String>, ReleaseError> {
         let (mut nodes, mut foreign) = (self.nodes().await?, BTreeSet::<String>::new());
         if self.site.is_none() && nodes.iter().any(|node| site_of(node).is_some()) {
-            let rendering = Box::pin(self.render(revision)).await?;
-            let unreached = nodes.iter().filter(|node| !rendering.reaches(node));
-            foreign.extend(unreached.map(|node| text(node, "/metadata/name").to_owned()));
+            let mut renderings = vec![Box::pin(self.render(revision)).await?];
+            if let Some(running) = running {
+                renderings.push(Box::pin(self.render(running)).await?);
+            }
+            foreign = unreached(&nodes, &renderings);
             nodes.retain(|node| !foreign.contains(text(node, "/metadata/name")));
         }
         let mut holders = BTreeSet::<String>::new();
@@ -91,6 +99,12 @@ impl Release {
     }
 }
 
+/// The names of the nodes that none of the renderings reaches.
+fn unreached(nodes: &[Value], renderings: &[Rendering]) -> BTreeSet<String> {
+    let unreached = nodes.iter().filter(|node| !renderings.iter().any(|rendering| rendering.reaches(node)));
+    unreached.map(|node| text(node, "/metadata/name").to_owned()).collect()
+}
+
 /// Who holds updates on one node, each as a part of a message.
 pub async fn holders_of_node(client: &kube::Client, node: &str) -> Vec<String> {
     let selector = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
@@ -115,5 +129,24 @@ async fn query_node_holders(client: &kube::Client, node: String) -> Vec<String> 
         Ok(pods) => items(&pods, "").iter().map(|pod| format!("pod {}", text(pod, ""))).collect(),
         Err(CallError::Unsupported) => Vec::new(),
         Err(_) => vec![format!("node {node}, which does not respond")],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_site_that_an_update_leaves_can_hold_it() {
+        let node =
+            |site: &str| json!({"metadata": {"name": site, "labels": {sampan_api::sites::LABEL: site}}});
+        let renderings = ["new", "old"].map(|site| {
+            let mut rendering = Rendering::default();
+            rendering.bindings.insert("till".into(), site.into());
+            rendering
+        });
+        assert_eq!(Vec::from_iter(unreached(&["new", "old", "other"].map(node), &renderings)), ["other"]);
     }
 }

@@ -4,13 +4,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use futures::{FutureExt as _, StreamExt as _};
 use sampan_util::error::chain;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::api::Release;
 use crate::error::ReleaseError;
 use crate::installer::{INSTALL, Order, Outcome, Task};
 use crate::node_call::{self, CallError};
-use crate::package::{Rendering, complete};
+use crate::package::{Rendering, complete, unpin};
 use crate::records;
 use crate::state::Report;
 use crate::workloads::{is, items, text};
@@ -66,6 +66,13 @@ fn summary(messages: &[String]) -> Option<String> {
     })
 }
 
+/// Whether a node reports an image of a release that a task removes. The release may have left its site long ago.
+fn has_leftovers(node: &Value, release: &str, task: &Task) -> bool {
+    let Task::Settle { keep } = task else { return false };
+    let names = items(node, "/status/images").iter().flat_map(|image| items(image, "/names"));
+    names.filter_map(Value::as_str).any(|name| unpin(name, release).is_some() && !keep.contains(name))
+}
+
 impl Release {
     /// Gives each node the images that it needs, and collects their answers.
     pub(super) async fn distribute_images(
@@ -75,7 +82,9 @@ impl Release {
         completed: &mut CompletedOrders,
     ) -> Result<NodeResponses, ReleaseError> {
         let (mut supply, mut calls) = (NodeResponses::default(), Vec::new());
-        for node in self.nodes_for(rendering).await? {
+        let mut nodes = self.nodes().await?;
+        nodes.retain(|node| self.reaches(rendering, node) || has_leftovers(node, &self.name, &task));
+        for node in nodes {
             let name = text(&node, "/metadata/name").to_owned();
             let order = Order::new(&self.name, rendering, &node, task.clone());
             if order.is_empty() && !matches!(task, Task::Settle { .. }) {
@@ -124,5 +133,21 @@ impl Release {
         })
         .await?;
         Ok(names)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_site_that_a_release_has_left_is_called_only_to_remove_its_images() {
+        const OLD: &str = "a:1.shop.000000000000";
+        let node = json!({"status": {"images": [{"names": ["a:1", OLD]}]}});
+        let settle = |kept: &str| Task::Settle { keep: [kept.to_owned()].into() };
+        assert!(has_leftovers(&node, "shop", &settle("a:2")));
+        for (release, task) in [("shop", settle(OLD)), ("other", settle("a:2")), ("shop", Task::Stage)] {
+            assert!(!has_leftovers(&node, release, &task), "{release} {task:?}");
+        }
     }
 }

@@ -23,6 +23,9 @@ impl Worker<'_> {
         next: &Update,
         pause: &mut Duration,
     ) -> Result<Report, Report> {
+        if status.awaits_wave {
+            return Ok(Report::Pending("the site waits for its wave".to_owned()));
+        }
         let (release, now) = (self.release, Timestamp::now());
         let opening =
             release.window().next_opening(now).map_err(|error| Report::Pending(error.to_string()))?;
@@ -33,7 +36,7 @@ impl Worker<'_> {
             };
             return Ok(Report::Pending(format!("the maintenance window opens at {opens}")));
         }
-        let holders = Box::pin(release.holders(&next.revision)).await?;
+        let holders = Box::pin(release.holders(&next.revision, status.current.as_ref())).await?;
         let held_for = next.held_since.map(|since| elapsed(since, now)).unwrap_or_default();
         let left = release.spec.hold_timeout().saturating_sub(held_for);
         if let Some(holders) = holders.as_ref().filter(|_| !left.is_zero()) {

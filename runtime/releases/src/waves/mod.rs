@@ -66,6 +66,9 @@ pub struct Waves {
     working: BTreeMap<String, Timestamp>,
     /// Why members have failed. One that tries again stays here until it succeeds.
     failed: BTreeMap<String, String>,
+    /// Those of them that have only missed the time limit.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    late: BTreeSet<String>,
     /// Whether all waves have passed.
     complete: bool,
     stopped: bool,
@@ -108,11 +111,12 @@ impl Member<'_> {
 }
 
 impl Waves {
-    /// Whether a member may begin its update. In a rollout that has stopped, only those that have failed may try again.
+    /// Whether a member may begin its update. In a rollout that has stopped, only those that have refused the version or
+    /// have gone back may try again.
     #[must_use]
     pub fn admits(&self, name: &str) -> bool {
         if self.stopped {
-            self.failed.contains_key(name)
+            self.failed.contains_key(name) && !self.late.contains(name)
         } else {
             self.complete || (self.has(name) && !self.queued.contains(name))
         }
@@ -122,6 +126,16 @@ impl Waves {
     #[must_use]
     pub fn has_failed(&self, name: &str) -> bool {
         self.failed.contains_key(name)
+    }
+
+    /// The members that count as failed only because they have missed the time limit.
+    pub(crate) fn late(&self) -> &BTreeSet<String> {
+        &self.late
+    }
+
+    /// Whether all waves have passed.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.complete
     }
 
     /// The number of the current wave, from 1.
@@ -149,7 +163,11 @@ impl Waves {
                 break Verdict::Stopped(why);
             }
             if self.complete {
-                break Verdict::Complete;
+                break if self.has_lost_all_successes(&members) {
+                    self.without_success()
+                } else {
+                    Verdict::Complete
+                };
             }
             if let Some(verdict) =
                 self.run_wave(policy, &members).or_else(|| self.lacks_evidence(&members, is_short))
@@ -183,6 +201,7 @@ impl Waves {
         }
         let has = |name: &String| self.begun.iter().any(|wave| wave.members.contains(name));
         self.queued.retain(has);
+        self.late.retain(has);
         self.failed.retain(|name, _| has(name));
         self.working.retain(|name, _| has(name));
     }
@@ -239,6 +258,11 @@ impl Waves {
                     }
                     _ => None,
                 };
+                if !member.is_unfinished() {
+                    self.late.remove(name);
+                } else if cause.is_some() && !self.failed.contains_key(name) {
+                    self.late.insert(name.clone());
+                }
                 if let Some(cause) = cause {
                     let has_room = self.failed.len() < MAX_CAUSES;
                     self.failed.entry(name.clone()).or_insert(if has_room { cause } else { String::new() });
@@ -263,6 +287,21 @@ impl Waves {
                 format!("{place}: {} of {counted} failed, and {threshold}% must succeed{cause}", wave.failed)
             })
         })
+    }
+
+    /// Whether all that had succeeded have gone back. One that has left a wave after its success still counts.
+    fn has_lost_all_successes(&self, members: &Members<'_>) -> bool {
+        let has_left = |name: &String| {
+            members.get(name.as_str()).is_none_or(|member| member.progress == Progress::Excluded)
+        };
+        !self.failed.is_empty()
+            && members.values().all(|member| member.progress != Progress::Succeeded)
+            && !self.begun.iter().flat_map(|wave| &wave.members).any(has_left)
+    }
+
+    fn without_success(&self) -> Verdict {
+        let place = self.place(self.begun.len());
+        Verdict::Stopped(format!("{place}: no update has succeeded{}", self.cause(|_| true)))
     }
 
     fn place(&self, number: usize) -> String {
@@ -350,7 +389,7 @@ impl Waves {
         let has_success = members.values().any(|member| member.progress == Progress::Succeeded);
         let offline = members.values().filter(|member| !member.is_online).count();
         if !has_success && !self.failed.is_empty() {
-            Some(Verdict::Stopped(format!("{place}: no update has succeeded{}", self.cause(|_| true))))
+            Some(self.without_success())
         } else if !has_success {
             Some(Verdict::Running(format!("{place}: none that may be updated is online")))
         } else {

@@ -236,3 +236,14 @@ fn an_update_that_does_not_end_fails_but_waiting_for_a_window_does_not() {
         );
     }
 }
+
+#[test]
+fn without_a_policy_a_rollout_stops_when_its_last_success_goes_back() {
+    for (progress, is_stopped) in [(Progress::Failed("it broke".into()), true), (Progress::Excluded, false)] {
+        let mut fleet = Fleet { policy: Policy::all_at_once(), ..Fleet::new(2, &json!({})) };
+        fleet.finish("a");
+        assert_eq!(fleet.verdict(), Verdict::Complete);
+        fleet.set("b", progress);
+        assert_eq!(matches!(fleet.verdict(), Verdict::Stopped(_)), is_stopped);
+    }
+}
