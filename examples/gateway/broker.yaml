@@ -1,4 +1,4 @@
-# The gateway's broker. It keeps readings and alarms on its disk, and sends them on whenever the link is up.
+# The gateway's broker. It sends readings and alarms on, and keeps them on its disk while the link is down.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -9,6 +9,8 @@ data:
     allow_anonymous true
     persistence true
     persistence_location /mosquitto/data/
+    # A reading that the cloud and the rule take within this time is not written to flash.
+    sampan_write_delay_ms 800
 
     connection cloud
     address cloud:1883

@@ -50,6 +50,8 @@ spec:
           image: sampan/modbus
           env:
             - {name: SAMPAN_MQTT_BROKER, value: "mqtt://broker:1883"}
+            # A reading that the broker takes within this time is not written to flash.
+            - {name: SAMPAN_MODBUS_WRITE_DELAY, value: 1s}
           volumeMounts:
             - {name: registers, mountPath: /etc/config}
             - {name: data, mountPath: /data}

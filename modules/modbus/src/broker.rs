@@ -95,6 +95,7 @@ impl Broker {
         let will = Some(retained(&status_topic, &json!({ "state": "offline" }).to_string()));
         let mut publisher = Connection::open(Options { will, ..options.clone() }, "readings")
             .map_err(|error| format!("failed to open the outbox {}: {error}", options.outbox.display()))?;
+        publisher.client.set_write_delay(settings.write_delay);
         // The cause, such as the broker's access rules, may have been mended since the last run.
         if let Err(error) = publisher.client.retry_rejected() {
             log::warn!("failed to queue the messages that the broker had rejected: {error}");

@@ -24,6 +24,8 @@ pub struct Settings {
     pub prefix: String,
     pub data: PathBuf,
     pub timestamp_unit: Duration,
+    /// How long a message may wait in memory for the broker's acknowledgement.
+    pub write_delay: Duration,
 }
 
 /// A variable that is set and not blank.
@@ -55,6 +57,10 @@ impl Settings {
         let timestamp_unit = parsed("SAMPAN_MODBUS_TIMESTAMP_UNITS", "1s, 1ms, 1us or 1ns", |unit| {
             humantime::parse_duration(unit).ok().filter(|_| ["1s", "1ms", "1us", "1ns"].contains(&unit))
         })?;
+        let write_delay =
+            parsed("SAMPAN_MODBUS_WRITE_DELAY", "a duration of at most 1m, such as 1s", |text| {
+                humantime::parse_duration(text).ok().filter(|delay| *delay <= Duration::from_mins(1))
+            })?;
         let data = data_directory()?;
         let id = variable("SAMPAN_MQTT_CLIENT_ID").unwrap_or_else(|| stored_id(&data));
         let mqtt = Options::from_env(&id, data.join("outbox")).map_err(|error| error.to_string())?;
@@ -68,7 +74,7 @@ impl Settings {
         }
         let (prefix, timestamp_unit) =
             (prefix.unwrap_or_else(|| "modbus".into()), timestamp_unit.unwrap_or(Duration::from_secs(1)));
-        Ok(Self { mqtt, prefix, data, timestamp_unit })
+        Ok(Self { mqtt, prefix, data, timestamp_unit, write_delay: write_delay.unwrap_or_default() })
     }
 }
 

@@ -174,7 +174,7 @@ impl Broker {
                 self.log.release(id, message.sequence, location);
             }
             self.note_sent(id, &offer, message.sequence, Source::Log(location));
-            self.note_progress(id, target.qos);
+            self.note_delivery(id, message.sequence, target.qos);
         };
         // Messages of QoS 0 may pass a backlog that waits for acknowledgements. Retained ones would then come too early.
         let has_backlog = from_log.is_err() && self.log.backlog(id).messages > 0;
@@ -328,6 +328,9 @@ impl Broker {
         message: &'a Message,
         target: &Target,
     ) -> Option<(ConnectionId, Publish<'a>)> {
+        if self.waits_for_bridge(id, message.sequence) {
+            return None;
+        }
         let filter = self.state.queues.get(&id)?.filter.as_ref();
         let mut too_small = None;
         let mut all_too_small = true;
@@ -456,6 +459,6 @@ impl Broker {
             Source::Log(location) => self.log.release(id, taken.flight.sequence, location),
             Source::Delivered => {}
         }
-        self.note_progress(id, Qos::AtLeastOnce);
+        self.note_delivery(id, taken.flight.sequence, Qos::AtLeastOnce);
     }
 }

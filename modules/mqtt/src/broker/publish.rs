@@ -36,7 +36,7 @@ struct Plan {
 enum Verdict {
     /// It is acknowledged with this reason code.
     Done(u8),
-    /// It is acknowledged after the next commit.
+    /// It is acknowledged after the next commit, or when the deferred messages are delivered.
     Written,
     NoRoom(Message),
 }
@@ -179,7 +179,7 @@ impl Broker {
         reason: Option<u8>,
     ) -> Result<(), Ending> {
         let must_wait = reason.is_none() && self.log.has_pending();
-        if must_wait {
+        if must_wait && self.log.needs_commit() {
             self.commit_soon();
         }
         let connection = self.connection(id)?;
@@ -352,9 +352,20 @@ impl Broker {
             || self.state.queues.get(&id).is_some_and(|queue| queue.members.iter().any(is_connected))
     }
 
+    /// Whether a message would leave nothing to store once its subscribers have acknowledged it, and they can do so now.
+    fn may_defer(&self, message: &Message, plan: &Plan) -> bool {
+        !self.config.write_delay.is_zero()
+            && message.qos == Qos::AtLeastOnce
+            && !plan.retains
+            && plan.to_log.iter().all(|target| target.qos == Qos::AtLeastOnce && self.is_online(target.queue))
+            && self.log.can_defer(&plan.to_log)
+    }
+
     fn carry_out(&mut self, message: Message, plan: Plan, receipt: Option<(QueueId, u16)>) {
         plan.overflowing.iter().for_each(|queue| self.count_loss(Loss::QueueLimit, *queue, 1));
-        if !plan.to_log.is_empty() || plan.stores_retained || receipt.is_some() {
+        if self.may_defer(&message, &plan) {
+            self.defer(&message, &plan.to_log);
+        } else if !plan.to_log.is_empty() || plan.stores_retained || receipt.is_some() {
             let (targets, is_retained) = (&plan.to_log, plan.stores_retained);
             self.log.append(&Record::Message { message: &message, targets, is_retained, receipt });
             self.storage.awaiting.extend(targets.iter().map(|target| target.queue));

@@ -11,7 +11,7 @@ use super::queue::Source;
 use super::state::Session;
 use super::{Broker, earliest};
 use crate::config::WhenFull;
-use crate::message::{Message, QueueId, Target};
+use crate::message::{Message, QueueId, Sequence, Target};
 
 /// Records for which nobody waits join the next commit, or get their own after this time.
 const LAZY_DELAY: Duration = Duration::from_secs(10);
@@ -23,6 +23,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 #[derive(Default)]
 pub struct Schedule {
     commit_at: Option<Duration>,
+    /// When the deferred messages are committed, unless they are delivered before.
+    deferred_until: Option<Duration>,
     committed_at: Option<Duration>,
     commit_backoff: Backoff,
     maintenance_backoff: Backoff,
@@ -34,6 +36,12 @@ pub struct Schedule {
     pub wants_room: bool,
     /// Whether queues have moved on since the log was tidied.
     is_untidy: bool,
+}
+
+impl Schedule {
+    fn next_commit(&self) -> Option<Duration> {
+        self.commit_at.into_iter().chain(self.deferred_until).min()
+    }
 }
 
 #[derive(Default)]
@@ -67,7 +75,7 @@ impl Broker {
 
     /// Notes that a record about a session was appended, which the response to its client waits for.
     pub(super) fn note_change(&mut self, id: QueueId) {
-        if let Some(session) = self.state.sessions.get_mut(&id).filter(|_| self.log.has_pending()) {
+        if let Some(session) = self.state.sessions.get_mut(&id).filter(|_| self.log.needs_commit()) {
             session.commit = self.log.commits() + 1;
             self.commit_soon();
         }
@@ -93,19 +101,42 @@ impl Broker {
         }
     }
 
+    /// Notes that a queue has taken or finished a message. For a deferred one, that is recorded only if it is committed.
+    pub(super) fn note_delivery(&mut self, id: QueueId, sequence: Sequence, qos: Qos) {
+        if !self.log.is_deferred(sequence) {
+            self.note_progress(id, qos);
+        }
+    }
+
+    /// Offers a message to its queues before it is written.
+    pub(super) fn defer(&mut self, message: &Message, targets: &[Target]) {
+        self.log.defer(message, targets);
+        self.ready.extend(targets.iter().map(|target| target.queue));
+        earliest(&mut self.storage.deferred_until, self.state.now + self.config.write_delay);
+    }
+
+    /// Clients get a deferred message after the bridges, so that they never act on one that a crash keeps from a bridge.
+    pub(super) fn waits_for_bridge(&self, id: QueueId, sequence: Sequence) -> bool {
+        let is_bridge = |id| self.state.sessions.get(&id).and_then(Session::bridge_name).is_some();
+        self.log.queues_awaiting(sequence).any(is_bridge) && !is_bridge(id) && !self.log.is_failing()
+    }
+
     pub(super) fn storage_deadline(&self) -> Option<Duration> {
-        let Schedule { commit_at, commit_backoff, maintenance_backoff, wants_room, is_untidy, .. } =
-            &self.storage;
+        let Schedule { commit_backoff, maintenance_backoff, wants_room, is_untidy, .. } = &self.storage;
         let now = self.state.now;
-        let commit = commit_at.map(|time| time.max(commit_backoff.until.unwrap_or_default()));
+        let commit =
+            self.storage.next_commit().map(|time| time.max(commit_backoff.until.unwrap_or_default()));
         let maintenance = maintenance_backoff.until.filter(|_| !self.log.has_pending());
         let room = wants_room.then_some(if *is_untidy { now } else { now + ROOM_RETRY });
         [commit, maintenance, room].into_iter().flatten().min()
     }
 
     pub(super) fn commit_if_due(&mut self) {
+        if self.log.discard_delivered() {
+            self.release_held();
+        }
         let now = self.state.now;
-        let is_due = self.storage.commit_at.is_some_and(|time| time <= now) || self.log.has_full_batch();
+        let is_due = self.storage.next_commit().is_some_and(|time| time <= now) || self.log.has_full_batch();
         if is_due && self.storage.commit_backoff.allows(now) {
             self.commit();
         }
@@ -113,6 +144,8 @@ impl Broker {
 
     /// Commits the log, and then lets the acknowledgements and the new messages go.
     pub(super) fn commit(&mut self) {
+        self.storage.dirty.extend(self.log.deferred_queues());
+        self.has_progress |= self.storage.deferred_until.is_some();
         if !self.log.is_failing() {
             for id in std::mem::take(&mut self.storage.dirty) {
                 self.state.progress_record(id, &mut |record| self.log.append(record));
@@ -130,6 +163,12 @@ impl Broker {
             self.commit_later();
         }
         self.ready.append(&mut self.storage.awaiting);
+        self.release_held();
+    }
+
+    /// Sends the responses that have waited for the pending records.
+    fn release_held(&mut self) {
+        self.has_progress |= self.storage.deferred_until.take().is_some();
         let mut accepted = Vec::new();
         for connection in self.connections.values_mut().filter(|connection| !connection.held.is_empty()) {
             connection.output.extend(std::mem::take(&mut connection.held));

@@ -31,6 +31,8 @@ pub struct Config {
     pub abandoned_after: Option<Duration>,
     /// The least time between two commits.
     pub commit_interval: Duration,
+    /// How long the subscribers have to acknowledge a message before it is written.
+    pub write_delay: Duration,
     pub session_expiry: Option<Duration>,
     pub max_queued_messages: Option<u64>,
     pub max_queued_bytes: Option<u64>,
@@ -100,6 +102,7 @@ impl Default for Config {
             when_full: WhenFull::HoldBack,
             abandoned_after: Some(Duration::from_hours(24)),
             commit_interval: Duration::ZERO,
+            write_delay: Duration::ZERO,
             session_expiry: None,
             max_queued_messages: None,
             max_queued_bytes: None,

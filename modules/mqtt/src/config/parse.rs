@@ -161,6 +161,9 @@ impl Parser {
                 )?;
             }
             "sampan_abandoned_after" => config.abandoned_after = values::period(value)?,
+            "sampan_write_delay_ms" => {
+                config.write_delay = Duration::from_millis(number::<u16>(value)?.into())
+            }
             "sampan_commit_interval_ms" => {
                 config.commit_interval = Duration::from_millis(number::<u16>(value)?.into())
             }

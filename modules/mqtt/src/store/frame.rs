@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 
 use super::{Disk, Location, PAGE_BYTES};
 
-const HEADER_BYTES: usize = 12;
+pub(super) const HEADER_BYTES: usize = 12;
 const BLOCK_BYTES: usize = 32 << 10;
 const CACHE_BYTES: usize = 160 << 10;
 const CACHE_BLOCKS: usize = 8;

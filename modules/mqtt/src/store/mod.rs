@@ -4,6 +4,7 @@
 //! written once, with all its targets. A snapshot holds the state without the messages; a segment before it is deleted
 //! as soon as no queue needs it, which takes no free space. Memory holds only a count for each queue and segment.
 
+mod deferred;
 mod disk;
 mod frame;
 mod maintain;
@@ -52,6 +53,8 @@ pub struct Log {
     /// The length of the active segment's file, with its padding.
     allocated: u64,
     pending: Vec<u8>,
+    /// The deliveries of the deferred messages, with which `pending` begins.
+    deferred: Vec<deferred::Delivery>,
     commits: u64,
     is_failing: bool,
     reserve_bytes: u64,
@@ -209,14 +212,18 @@ impl Log {
         }
         let start = self.pending.len();
         self.reader.frame(&mut self.pending, |body| record.encode(body));
-        let location =
-            Location { offset: self.active.length + start as u64, size: (self.pending.len() - start) as u32 };
+        let location = self.pending_from(start);
         if let Record::Message { message, .. } = record {
             self.active.last = message.sequence;
         }
         for target in targets {
             self.active.add(target.queue, location, Need::Unread);
         }
+    }
+
+    /// The location that the pending bytes from `start` on will have.
+    fn pending_from(&self, start: usize) -> Location {
+        Location { offset: self.active.length + start as u64, size: (self.pending.len() - start) as u32 }
     }
 
     /// Notes that the state has changed without a record, so that a snapshot follows when there is room.
@@ -241,6 +248,7 @@ impl Log {
         self.active.length += batch.len() as u64;
         self.statistics.written_bytes += batch.len() as u64;
         self.commits += 1;
+        self.deferred.clear();
         self.reader.remember(File::Segment(self.active.number), offset, batch);
         Ok(())
     }
@@ -283,7 +291,7 @@ impl Log {
         _ = self.disk.remove(RESERVE);
     }
 
-    /// The first committed message of a queue after `cursor`. It stays the first until [`Log::advance`].
+    /// The first committed or deferred message of a queue after `cursor`. It stays the first until [`Log::advance`].
     pub fn peek(&mut self, queue: QueueId, cursor: Sequence) -> io::Result<Option<Stored>> {
         let pending_in = (!self.pending.is_empty()).then_some(self.active.number);
         for segment in self.sealed.iter_mut().chain([&mut self.active]) {
@@ -308,7 +316,7 @@ impl Log {
                 segment.subtract(queue, lost, 0);
             }
         }
-        Ok(None)
+        Ok(self.read_deferred(queue, |sequence| sequence > cursor))
     }
 
     /// Notes that a queue has taken the message that [`Log::peek`] returned.
@@ -321,6 +329,9 @@ impl Log {
 
     /// Reads a taken message again; `None` if it is damaged.
     pub fn find(&mut self, queue: QueueId, sequence: Sequence, hint: Location) -> io::Result<Option<Stored>> {
+        if let Some(stored) = self.read_deferred(queue, |found| found == sequence) {
+            return Ok(Some(stored));
+        }
         let Segment { number, length, .. } = *self.segment_of(sequence);
         for mut offset in [hint.offset, 0] {
             while let Some((location, body)) =
@@ -342,6 +353,7 @@ impl Log {
     /// Notes that a queue no longer needs a taken message.
     pub fn release(&mut self, queue: QueueId, sequence: Sequence, location: Location) {
         self.segment_of(sequence).subtract(queue, 1, location.size);
+        self.release_deferred(queue, sequence);
     }
 
     /// Notes that a queue has ended, and returns the number of its messages.

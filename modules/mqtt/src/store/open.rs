@@ -48,6 +48,7 @@ impl Log {
             active: Segment::default(),
             allocated: 0,
             pending: Vec::new(),
+            deferred: Vec::new(),
             commits: 0,
             is_failing: false,
             reserve_bytes: names.iter().find(|(name, _)| name == RESERVE).map_or(0, |(_, length)| *length),

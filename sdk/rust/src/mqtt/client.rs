@@ -34,6 +34,9 @@ pub struct Client {
     negotiates_version: bool,
     /// The message of the last [`Event::Message`].
     delivery: Delivery,
+    write_delay: Duration,
+    /// When the deferred messages are written, if there are any; `None` after that was tried.
+    write_at: Option<Deadline>,
 }
 
 impl Client {
@@ -61,6 +64,8 @@ impl Client {
             started: Instant::now(),
             acknowledge: Acknowledge::Automatically,
             negotiates_version: false,
+            write_delay: Duration::ZERO,
+            write_at: None,
         })
     }
 
@@ -80,6 +85,13 @@ impl Client {
     /// acknowledgements stay away, and does not end while the message is still on its way over a slow link.
     pub fn set_ack_timeout(&mut self, timeout: Duration) {
         self.session.sender.ack_timeout = timeout;
+    }
+
+    /// Lets new messages of QoS 0 and 1 wait in memory for this long, while the client is connected and has no backlog on
+    /// the disk. Those that the broker takes in time are never written; a poll writes the others. A crash loses what
+    /// is in memory, at most 16 KiB, so this is not for messages whose source was told that they are stored.
+    pub fn set_write_delay(&mut self, delay: Duration) {
+        self.write_delay = delay;
     }
 
     /// Begins a new session on each connection, so that the broker keeps no message for this client while it is away.
@@ -116,7 +128,8 @@ impl Client {
         self.session.options.version
     }
 
-    /// Adds a message to the outbox; it is on the disk when this returns. Messages are sent in this order.
+    /// Adds a message to the outbox; it is on the disk when this returns, unless there is a
+    /// [write delay](Client::set_write_delay). Messages are sent in this order.
     ///
     /// # Errors
     /// `InvalidInput` for a message that MQTT or the options do not allow, `StorageFull`, and the disk's errors.
@@ -124,13 +137,20 @@ impl Client {
         self.publish_all(std::slice::from_ref(message)).map(drop)
     }
 
-    /// Adds messages to the outbox with one sync; they are on the disk when this returns.
+    /// Adds messages to the outbox as [`Client::publish`] does, but with one sync for all.
     ///
     /// # Errors
     /// As [`Client::publish`]. None of the messages is then added.
     pub fn publish_all(&mut self, messages: &[Message]) -> io::Result<Receipt> {
         let store = &mut self.session.sender.store;
-        store.publish(messages, now(self.started).unix)?;
+        if !store.outbox.has_deferred() {
+            self.write_at = (!self.write_delay.is_zero()).then(|| Deadline::after(self.write_delay));
+        }
+        let may_defer = self.session.limits.is_some() && self.write_at.is_some_and(|time| !time.passed());
+        let now = now(self.started).unix;
+        if !(may_defer && store.defer(messages, now)) {
+            store.publish(messages, now)?;
+        }
         Ok(Receipt(store.outbox.end()))
     }
 
@@ -297,7 +317,20 @@ impl Client {
         self.session.disconnected();
     }
 
+    /// Writes the deferred messages if that is due. Returns the time after which it must be called again.
+    fn write_if_due(&mut self) -> Duration {
+        let outbox = &mut self.session.sender.store.outbox;
+        // After an error the messages are still sent, and the next publication tries again to write them.
+        if self.write_at.take_if(|time| time.passed() || !outbox.has_deferred()).is_some()
+            && let Err(error) = outbox.write_deferred()
+        {
+            log::warn!("failed to write unacknowledged messages to the outbox: {error}");
+        }
+        self.write_at.map_or(Duration::MAX, Deadline::left)
+    }
+
     fn step(&mut self, wait: Wait<'_>) -> io::Result<Option<Event>> {
+        let wait = Wait { time: wait.time.min(self.write_if_due()), ..wait };
         let started = self.started;
         match (self.session.fill(now(started)), &mut self.state) {
             (Ok(None), _) => {}

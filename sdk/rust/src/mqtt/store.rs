@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use super::outbox::Outbox;
 use super::wire::{self, Packet};
-use super::{Message, Options, Version, WhenFull};
+use super::{Message, Options, Qos, Version, WhenFull};
 
 /// About so many bytes of rejected messages return to the outbox with one sync.
 const GROUP_BYTES: usize = 64 << 10;
@@ -55,8 +55,7 @@ impl Store {
         self.rejected.as_ref().map_or(0, |rejected| rejected.end() - rejected.head())
     }
 
-    /// Stores all messages or none.
-    pub(super) fn publish(&mut self, messages: &[Message], now: u64) -> io::Result<()> {
+    fn encode(&self, messages: &[Message], now: u64) -> io::Result<Vec<Vec<u8>>> {
         let records = messages.iter().map(|message| {
             let packet = Packet::publish(Version::V5, message, 0)?;
             if packet.size() > self.max_packet_bytes as usize {
@@ -67,7 +66,18 @@ impl Store {
             }
             Ok([now.to_le_bytes().as_slice(), &packet.encode()].concat())
         });
-        let (records, head) = (records.collect::<io::Result<Vec<_>>>()?, self.outbox.head());
+        records.collect()
+    }
+
+    /// Adds all messages without writing them, if that is possible. An exactly-once delivery needs its state on the disk.
+    pub(super) fn defer(&mut self, messages: &[Message], now: u64) -> bool {
+        messages.iter().all(|message| message.qos != Qos::ExactlyOnce)
+            && self.encode(messages, now).is_ok_and(|records| self.outbox.defer(&records))
+    }
+
+    /// Stores all messages or none.
+    pub(super) fn publish(&mut self, messages: &[Message], now: u64) -> io::Result<()> {
+        let (records, head) = (self.encode(messages, now)?, self.outbox.head());
         let pushed = self.outbox.push(&records, self.when_full);
         self.dropped += self.outbox.head() - head;
         pushed
@@ -125,6 +135,14 @@ impl Store {
             count += records.len() as u64;
         }
         Ok(count)
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        if let Err(error) = self.outbox.write_deferred() {
+            log::error!("failed to write the last messages to the outbox, so they are lost: {error}");
+        }
     }
 }
 

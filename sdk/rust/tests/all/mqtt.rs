@@ -326,3 +326,37 @@ fn a_client_that_negotiates_speaks_the_newest_version_that_the_broker_accepts() 
     assert!(matches!(client.poll(TEST_TIMEOUT), Some(Event::Connected)));
     assert_eq!(accepting.join().unwrap().map(|(level, _)| level), [5, 4]);
 }
+
+#[test]
+fn with_a_write_delay_only_unacknowledged_messages_reach_the_disk() {
+    let mut broker = Broker::new(40);
+    let (options, message) = (broker.options(Version::V5), Message::new("out/a", "1"));
+    let stored = || Client::open(options.clone()).unwrap().backlog();
+    broker.start("");
+    let mut client = Client::open(options.clone()).unwrap();
+    client.set_write_delay(TEST_TIMEOUT);
+    until(&mut client, "Connected");
+    client.publish(&message).unwrap();
+    client.close(TEST_TIMEOUT).unwrap();
+    assert_eq!(broker.collected(1, "%p"), ["1"]);
+    assert_eq!(std::fs::read_dir(&options.outbox).unwrap().count(), 1, "only the file head");
+
+    let mut client = Client::open(options.clone()).unwrap();
+    client.set_write_delay(TEST_TIMEOUT);
+    until(&mut client, "Connected");
+    client.publish(&message).unwrap();
+    drop(client);
+    assert!(stored() > 0, "written at the client's end");
+
+    let mut client = Client::open(options.clone()).unwrap();
+    let delay = Duration::from_millis(200);
+    client.set_write_delay(delay);
+    while client.backlog() > 0 {
+        client.poll(delay);
+    }
+    broker.stop();
+    client.publish(&message).unwrap();
+    std::thread::sleep(delay);
+    client.poll(Duration::ZERO);
+    assert!(stored() > 0, "written after the delay");
+}

@@ -255,3 +255,21 @@ fn a_bridge_whose_remote_session_is_present_does_not_subscribe_again() {
     lab.send(&remote, &Packet::new(kind::CONNACK, &[1, 0]));
     assert!(lab.next(&mut remote).is_none());
 }
+
+#[test]
+fn clients_get_a_deferred_message_only_when_the_bridge_or_the_disk_has_it() {
+    let mut lab = Lab::new("sampan_write_delay_ms 500\nconnection cloud\naddress remote\ntopic t out 1");
+    let mut remote = accept(&mut lab, &[]);
+    lab.drain(&mut remote);
+    let [mut writer, mut reader] = ["writer", "reader"].map(|name| lab.connect(&clean(name)));
+    lab.subscribe(&mut reader, "t", Qos::AtLeastOnce);
+    assert_eq!((lab.publish(&mut writer, &numbered("t", 0, 1)), lab.next(&mut reader)), (None, None));
+    assert_eq!((lab.numbers(&mut remote), lab.numbers(&mut reader)), (vec![0], vec![0]));
+    assert_eq!(lab.next(&mut writer).unwrap().kind, kind::PUBACK);
+    assert_eq!((lab.publish(&mut writer, &numbered("t", 1, 1)), lab.next(&mut reader)), (None, None));
+    lab.wait(SECOND);
+    assert_eq!(lab.numbers(&mut reader), [1]);
+    lab.crash();
+    remote = accept(&mut lab, &[]);
+    assert_eq!(lab.numbers(&mut remote), [1]);
+}

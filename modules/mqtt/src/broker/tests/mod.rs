@@ -2,6 +2,7 @@
 
 mod access;
 mod bridge;
+mod deferred;
 mod durability;
 mod limits;
 

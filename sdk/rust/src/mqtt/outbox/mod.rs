@@ -1,4 +1,4 @@
-//! A queue of records on disk. It holds none of them in memory, and writes each once.
+//! A queue of records on disk. It writes each at most once, and holds only deferred ones in memory.
 //!
 //! A position counts the bytes of all records ever added. Records are appended to segments, whose file names are
 //! their first positions; each has its length and a checksum before it. The file `head` has the position of the
@@ -26,6 +26,8 @@ const MAX_SEGMENT_BYTES: u64 = 256 << 10;
 const HEAD_BYTES: u64 = 64;
 /// What a file system may need beyond the bytes of a write.
 const SLACK_BYTES: u64 = 64 << 10;
+/// The most bytes of records that wait in memory.
+const MAX_DEFERRED_BYTES: u64 = 16 << 10;
 
 pub(super) struct Outbox {
     disk: Box<dyn Disk>,
@@ -40,9 +42,11 @@ pub(super) struct Outbox {
     note: Vec<u8>,
     /// Whether `head` lacks the newest progress.
     is_unsaved: bool,
-    /// Whether the last segment ends in damage, so that the next record begins a new one.
+    /// Whether the last segment ends in damage or before `end`, so that the next record begins a new one.
     is_sealed: bool,
     end: u64,
+    /// The frames from `head` to `end` if they are not written yet, and otherwise nothing.
+    deferred: Vec<u8>,
 }
 
 fn frame(record: &[u8], into: &mut Vec<u8>) {
@@ -100,6 +104,7 @@ impl Outbox {
             is_unsaved: false,
             is_sealed: false,
             end: head,
+            deferred: Vec::new(),
         };
         match outbox.reserve_head() {
             Err(error) if !is_full(&error) => return Err(error),
@@ -146,6 +151,31 @@ impl Outbox {
         self.end
     }
 
+    /// Adds records without writing them, and returns whether it has. That needs an outbox without a backlog on the disk.
+    pub(super) fn defer(&mut self, records: &[Vec<u8>]) -> bool {
+        let size: u64 = records.iter().map(|record| HEADER_BYTES + record.len() as u64).sum();
+        let backlog = self.end - self.head;
+        if backlog > self.deferred.len() as u64 || backlog + size > MAX_DEFERRED_BYTES.min(self.capacity) {
+            return false;
+        }
+        records.iter().for_each(|record| frame(record, &mut self.deferred));
+        self.end += size;
+        true
+    }
+
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    /// Makes the deferred records durable. After an error they stay in memory.
+    pub(super) fn write_deferred(&mut self) -> io::Result<()> {
+        if !self.has_deferred() {
+            return Ok(());
+        }
+        let (bytes, end) = (std::mem::take(&mut self.deferred), std::mem::replace(&mut self.end, self.head));
+        self.append(&bytes).inspect_err(|_| (self.deferred, self.end) = (bytes, end))
+    }
+
     /// Appends all records durably with one sync, or none of them.
     pub(super) fn push(&mut self, records: &[Vec<u8>], when_full: WhenFull) -> io::Result<()> {
         let mut bytes = Vec::new();
@@ -154,6 +184,7 @@ impl Outbox {
         if size == 0 {
             return Ok(());
         }
+        self.write_deferred()?;
         while self.end - self.head + size > self.capacity {
             if when_full == WhenFull::Refuse || size > self.capacity {
                 return Err(io::Error::new(
@@ -184,12 +215,17 @@ impl Outbox {
 
     /// Appends a copy of a record that is about to be removed, also if the outbox is full.
     pub(super) fn repeat(&mut self, position: u64) -> io::Result<()> {
+        self.write_deferred()?;
         let mut bytes = Vec::new();
         self.read(position)?.0.iter().for_each(|record| frame(record, &mut bytes));
         self.append(&bytes)
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.is_sealed {
+            // A restart would take the positions of records that were never written for damage in the old segment.
+            self.remove_last_if_done();
+        }
         let limit = MAX_SEGMENT_BYTES.min(self.capacity / 8);
         let last = self.segments.last().copied().filter(|last| !self.is_sealed && self.end - last < limit);
         let segment = last.unwrap_or(self.end);
@@ -213,6 +249,11 @@ impl Outbox {
     /// The record at a position, or `None` if it is damaged, and the next position. If the damage hides where the next
     /// record begins, the rest of the segment is skipped.
     pub(super) fn read(&self, position: u64) -> io::Result<(Option<Vec<u8>>, u64)> {
+        if self.has_deferred() {
+            let rest = position.checked_sub(self.head).and_then(|start| self.deferred.get(start as usize..));
+            let mut rest = rest.ok_or(ErrorKind::NotFound)?;
+            return Ok((unframe(&mut rest)?, self.end - rest.len() as u64));
+        }
         let segment = *self.segments.range(..=position).next_back().ok_or(ErrorKind::NotFound)?;
         let end = self.segment_end(position);
         let Some(mut file) = open_if_present(&self.path(segment))? else { return Ok((None, end)) };
@@ -228,8 +269,13 @@ impl Outbox {
     pub(super) fn remove_before(&mut self, position: u64) {
         if position > self.head {
             let needs_sync = std::mem::take(&mut self.received);
-            self.head = position;
+            let done = position - std::mem::replace(&mut self.head, position);
             self.note.clear();
+            if self.has_deferred() {
+                self.deferred.drain(..self.deferred.len().min(done as usize));
+                self.is_sealed = true;
+                return;
+            }
             self.save(needs_sync);
         }
         let count = self.segments.len();
@@ -245,7 +291,7 @@ impl Outbox {
         }
     }
 
-    /// Frees the last segment too, for a volume that is full.
+    /// Frees the last segment too, if all its records are done.
     fn remove_last_if_done(&mut self) {
         let Some(&last) = self.segments.last().filter(|_| self.segments.len() == 1 && self.head == self.end)
         else {
@@ -294,7 +340,8 @@ impl Outbox {
     }
 
     fn save(&mut self, needs_sync: bool) {
-        let saved = self.write_head(needs_sync);
+        // What `head` says about its record must not outlast that record.
+        let saved = self.write_deferred().and_then(|()| self.write_head(needs_sync));
         if let (Err(error), false) = (&saved, self.is_unsaved) {
             log::warn!("failed to record the outbox's progress, so a restart may repeat messages: {error}");
         }

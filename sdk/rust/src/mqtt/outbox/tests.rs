@@ -179,3 +179,35 @@ fn dropping_the_oldest_makes_room_on_a_full_volume() {
         assert_eq!(waiting(&outbox), kept);
     }
 }
+
+#[test]
+fn deferred_records_that_are_done_in_time_leave_no_trace() {
+    let volume = Small::new(1000);
+    let mut outbox = volume.outbox(1000);
+    add(&mut outbox, 1, WhenFull::Refuse).unwrap();
+    assert!(!outbox.defer(&[vec![2; 2]]), "there is a backlog");
+    outbox.remove_before(10);
+    let state = || (volume.used(), volume.syncs.get(), fs::read(volume.folder.path().join("head")).unwrap());
+    let before = state();
+    assert!(outbox.defer(&[vec![2; 2], vec![3; 2]]) && !outbox.defer(&[vec![0; 980]]));
+    outbox.remove_before(20);
+    assert_eq!((waiting(&outbox), state()), (vec![Some(3)], before));
+    assert_eq!(waiting(&volume.outbox(1000)), []);
+    add(&mut outbox, 4, WhenFull::Refuse).unwrap();
+    assert_eq!(waiting(&outbox), [Some(3), Some(4)]);
+    assert_eq!(waiting(&volume.outbox(1000)), [Some(3), Some(4)]);
+}
+
+#[test]
+fn deferred_records_keep_their_place_while_the_volume_fails() {
+    let volume = Small::new(1000);
+    let mut outbox = volume.outbox(1000);
+    assert!(outbox.defer(&[vec![1; 2], vec![2; 2]]));
+    volume.fails_to_sync.set(true);
+    assert!(add(&mut outbox, 3, WhenFull::Refuse).is_err());
+    assert_eq!(waiting(&outbox), [Some(1), Some(2)]);
+    outbox.remove_before(10);
+    volume.fails_to_sync.set(false);
+    outbox.write_deferred().unwrap();
+    assert_eq!(waiting(&volume.outbox(1000)), [Some(2)]);
+}
