@@ -392,7 +392,9 @@ fn a_new_site_completes_its_first_release_when_the_rollout_stops() {
     cluster.offer("2");
     cluster.round();
     cluster.plug("b", true);
-    assert_eq!((cluster.settle(), cluster.versions()), (vec!["a".into(), "b".into()], "12".into()));
+    // After its failure, the site `a` tries its changed variables with version 1.
+    assert_eq!(cluster.settle(), ["a", "b", "a"]);
+    assert_eq!(cluster.versions(), "12");
     cluster.says("Stopped", "version 2");
 }
 
