@@ -22,6 +22,8 @@ use crate::volumes::empty_dir;
 
 /// A tmpfs with less free space than this is not used.
 const MIN_TMPFS_SPACE: u64 = 32 << 20;
+/// How the names of the files for termination messages begin.
+const MESSAGE_PREFIX: &str = "message.";
 
 /// The node's directories.
 #[derive(Clone, Debug)]
@@ -176,7 +178,10 @@ impl Paths {
         if earlier.is_symlink() || earlier.exists() {
             earlier
         } else {
-            self.locate(self.pod(uid).join(format!("message.{container}.{attempt}")), &[DiskState::ReadOnly])
+            self.locate(
+                self.pod(uid).join(format!("{MESSAGE_PREFIX}{container}.{attempt}")),
+                &[DiskState::ReadOnly],
+            )
         }
     }
 
@@ -209,14 +214,28 @@ impl Paths {
         Ok(())
     }
 
-    /// Removes a pod's volumes and the copies of its `subPath` mounts. The content of hostPath volumes
-    /// is elsewhere and is kept.
+    /// Removes an ended pod's volumes, the copies of its `subPath` mounts and its empty termination messages. The content
+    /// of hostPath volumes is elsewhere and is kept.
     pub fn remove_volumes(&self, uid: &str) -> std::io::Result<()> {
         let pod = self.pod(uid);
         let removed =
             self.remove_both(&pod.join("volumes")).and(self.remove_both(&pod.join("volume-subpaths")));
+        remove_empty_messages(&pod);
         removed.and(self.remove_memory_volumes(uid))
     }
+}
+
+/// Removes the empty termination messages in a pod's directory, and the directory if nothing else is in it. That of a short
+/// pod then never reaches the device. What remains is removed with the pod.
+fn remove_empty_messages(pod: &Path) {
+    for entry in std::fs::read_dir(pod).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(MESSAGE_PREFIX)
+            && entry.metadata().is_ok_and(|file| file.is_file() && file.len() == 0)
+        {
+            std::fs::remove_file(entry.path()).ok();
+        }
+    }
+    std::fs::remove_dir(pod).ok();
 }
 
 /// The folder with the volumes of one type in a pod's directory.
@@ -282,6 +301,18 @@ pub(crate) fn open_beneath(volume: &Path, inside: &Path) -> std::io::Result<File
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ended_pod_keeps_its_directory_only_for_a_termination_message() {
+        let node = tempfile::tempdir().unwrap();
+        let paths = Paths::on_disk_only(node.path());
+        for (uid, message) in [("silent", ""), ("other", "bye")] {
+            std::fs::create_dir_all(paths.volume(uid, empty_dir::PLUGIN, "v")).unwrap();
+            std::fs::write(paths.termination_message(uid, "c", 0), message).unwrap();
+            paths.remove_volumes(uid).unwrap();
+        }
+        assert!(!paths.pod("silent").exists() && paths.termination_message("other", "c", 0).exists());
+    }
 
     #[test]
     fn no_path_leads_out_of_a_volume() {
