@@ -257,7 +257,11 @@ impl Records {
     /// # Errors
     /// When the file cannot be written.
     pub(crate) fn save_sandbox(&self, record: &SandboxRecord) -> io::Result<()> {
-        self.save(&sandbox_path(&record.id), record)
+        let path = sandbox_path(&record.id);
+        self.save(&path, record)?;
+        // The record of a container's end needs no such call: ext4 starts the writeback of a file that replaces another.
+        crate::logs::start_writeback(&self.directory.join(path));
+        Ok(())
     }
 
     /// Writes a container's record.
