@@ -1,4 +1,4 @@
-//! Requests per second of the HTTP pod, compared with a plain hyper server and with `wasmtime serve` in the same run, and
+//! Requests per second of the HTTP pod, compared with a plain hyper server in the same run, and
 //! the time of the first request to an idle pod.
 //! The guest reads no files for the requested path, so only HTTP and the guest are measured.
 
@@ -13,25 +13,20 @@ use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::Api;
-use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::process::{Child, Command};
 
-use crate::node::{BenchError, NodeProcess, create_annotated_http_pod, create_http_pod};
+use crate::node::{BenchError, NodeProcess, create_http_pod};
 use crate::report::{median, millis, percentile, row};
 
-const MODULE: &[u8] = include_bytes!("../../../modules/dist/hello-http.wasm");
 const CONNECTIONS: usize = 16;
 const ROUNDS: usize = 3;
 const ROUND: Duration = Duration::from_secs(4);
-/// How many requests a pod's instance serves if it is reused.
-const MAX_REUSE: usize = 1000;
 /// How many idle pods get a first request.
 const IDLE_PODS: usize = 31;
 /// A pause after which a pod has no instance any more: a node keeps an idle one for ten seconds.
 const IDLE: Duration = Duration::from_secs(12);
 
-pub(crate) async fn run(sampan: &Path, wasmtime: Option<&Path>) -> Result<(), BenchError> {
+pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     let directory = tempfile::tempdir()?;
     let node = NodeProcess::ready(sampan, &directory.path().join("data"), 250).await?;
     let pods: Api<Pod> = Api::default_namespaced(node.client().await?);
@@ -42,9 +37,6 @@ pub(crate) async fn run(sampan: &Path, wasmtime: Option<&Path>) -> Result<(), Be
     row("HTTP pod / plain hyper", format!("{:.2}", pod / plain), "0.5");
     row("HTTP pod, p50", millis(percentile(&mut times, 0.5)), "—");
     row("HTTP pod, p99", millis(percentile(&mut times, 0.99)), "—");
-    if let Some(wasmtime) = wasmtime {
-        beside_wasmtime(&pods, wasmtime, directory.path()).await?;
-    }
     first_requests(&pods).await?;
     node.stop()
 }
@@ -60,20 +52,6 @@ async fn compare(pod: SocketAddr, other: SocketAddr) -> Result<(f64, f64, Vec<Du
     }
     let rate = |counts: &[usize]| median(counts.iter().map(|count| *count as f64)) / ROUND.as_secs_f64();
     Ok((rate(&of_pod), rate(&of_other), times))
-}
-
-async fn beside_wasmtime(pods: &Api<Pod>, wasmtime: &Path, directory: &Path) -> Result<(), BenchError> {
-    let cases = [("a new instance for each request", 1, "1.5"), ("instances reused", MAX_REUSE, "1.6")];
-    for (what, uses, budget) in cases {
-        let name = format!("uses-{uses}");
-        create_annotated_http_pod(pods, &name, json!({"sampan.dev/reuse-instances": (uses > 1).to_string()}))
-            .await?;
-        let (_process, peer) = wasmtime_serve(wasmtime, directory, uses).await?;
-        let (pod, peer, _) = compare(wait_for_address(pods, &name).await?, peer).await?;
-        let rates = format!("{pod:.0} / {peer:.0} = {:.2}", pod / peer);
-        row(&format!("requests per second, HTTP pod / wasmtime serve, {what}"), rates, budget);
-    }
-    Ok(())
 }
 
 /// Measures connection and request together, at pods that have no instance.
@@ -112,30 +90,6 @@ pub(crate) async fn wait_for_address(pods: &Api<Pod>, name: &str) -> Result<Sock
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Err(BenchError::Failed("the HTTP pod did not run".to_owned()))
-}
-
-/// Starts `wasmtime serve` with the pod's module; an instance serves `uses` requests. It ends when the process is dropped.
-async fn wasmtime_serve(
-    program: &Path,
-    directory: &Path,
-    uses: usize,
-) -> Result<(Child, SocketAddr), BenchError> {
-    let (module, address) =
-        (directory.join("hello-http.wasm"), TcpListener::bind("127.0.0.1:0").await?.local_addr()?);
-    std::fs::write(&module, MODULE)?;
-    let mut process = Command::new(program)
-        .args(["serve", "-Scli", "-Ccache=n", "--addr", &address.to_string()])
-        .args(["--max-instance-reuse-count", &uses.to_string()])
-        .arg(module)
-        .kill_on_drop(true)
-        .spawn()?;
-    while TcpStream::connect(address).await.is_err() {
-        if let Some(status) = process.try_wait()? {
-            return Err(BenchError::Failed(format!("wasmtime serve ended: {status}")));
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    Ok((process, address))
 }
 
 /// Starts hyper on threads of its own, as the pod has them: on the client's threads it would never have to be woken.

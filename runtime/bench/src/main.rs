@@ -10,12 +10,14 @@ mod disk;
 mod exec;
 mod faults;
 mod flash;
+mod handlers;
 mod http_load;
 mod idle;
 mod inside;
 mod link;
 mod linux;
 mod log_flood;
+mod messages;
 mod network;
 mod node;
 mod pod_start;
@@ -25,6 +27,7 @@ mod report;
 mod rivals;
 mod scheduling;
 mod start;
+mod wrk;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -76,6 +79,9 @@ struct Args {
     /// Seconds of idling and of load
     #[arg(long, default_value_t = 60)]
     idle_seconds: u64,
+    /// The workloads whose writes are counted, one after the other
+    #[arg(long, value_delimiter = ',', default_value = "pods,online,offline,alarms")]
+    flash_workloads: Vec<flash::Workload>,
     /// Minutes during which a gateway's writes are counted
     #[arg(long, default_value_t = 31)]
     flash_minutes: u32,
@@ -86,8 +92,8 @@ struct Args {
     #[arg(long, allow_hyphen_values = true)]
     flash_option: Vec<String>,
     /// The wasmtime CLI to compare with
-    #[arg(long)]
-    wasmtime: Option<PathBuf>,
+    #[arg(long, default_value = "wasmtime")]
+    wasmtime: PathBuf,
     /// A module and its arguments, separated by spaces, to run as a pod and with wasmtime; it must exit with 0, and finds
     /// the module's directory at /work; repeatable
     #[arg(long)]
@@ -147,7 +153,11 @@ enum Section {
     /// Operations inside running pods: commands, files, logs and probes; and the size of the toolbox
     Inside,
     Http,
-    /// Programs, their compilation, HTTP handlers and CPU limits beside wasmtime; needs --wasmtime and --program
+    /// HTTP handlers beside `wasmtime serve`; needs wasmtime and wrk
+    Handlers,
+    /// A handler for messages; needs Mosquitto and its clients
+    Messages,
+    /// Programs, their compilation and CPU limits beside wasmtime; needs wasmtime and --program
     Wasmtime,
     Density,
     /// Linux pods beside `ctr run`; needs root, containerd and busybox-static
@@ -231,14 +241,12 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Pods => pod_start::run(&args.sampan, args.in_a_row, args.at_once).await,
         Section::Exec => exec::run(&args.sampan).await,
         Section::Inside => inside::run(&args.sampan, args.idle_seconds).await,
-        Section::Http => http_load::run(&args.sampan, args.wasmtime.as_deref()).await,
-        Section::Wasmtime => {
-            let (Some(wasmtime), [_, ..]) = (&args.wasmtime, args.program.as_slice()) else {
-                return Err(BenchError::Failed("this section needs --wasmtime and --program".to_owned()));
-            };
-            programs::run(&args.sampan, wasmtime, &args.program, args.rounds).await?;
-            http_load::run(&args.sampan, Some(wasmtime)).await
+        Section::Http => http_load::run(&args.sampan).await,
+        Section::Handlers => {
+            handlers::run(&args.sampan, &args.wasmtime, args.rounds, args.load_seconds).await
         }
+        Section::Messages => messages::run(&args.sampan, args.rounds).await,
+        Section::Wasmtime => programs::run(&args.sampan, &args.wasmtime, &args.program, args.rounds).await,
         Section::Linux => {
             let wasm_pods = args.density.first().copied().unwrap_or(0);
             linux::run(&args.sampan, args.idle_seconds, (args.linux_pods, wasm_pods)).await
@@ -246,7 +254,8 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Logs => log_flood::run(&args.sampan).await,
         Section::Flash => {
             let writeback = std::time::Duration::from_secs(args.flash_writeback);
-            flash::run(&args.sampan, args.flash_minutes, writeback, &args.flash_option).await
+            let workloads = &args.flash_workloads;
+            flash::run(&args.sampan, workloads, args.flash_minutes, writeback, &args.flash_option).await
         }
         Section::Application => application::run(&args.sampan, args.idle_seconds).await,
         Section::Machines => application::nodes::run(&args.sampan).await,

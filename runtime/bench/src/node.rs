@@ -183,17 +183,8 @@ impl Drop for NodeProcess {
 
 /// Creates an HTTP pod.
 pub(crate) async fn create_http_pod(pods: &Api<Pod>, name: &str) -> Result<(), BenchError> {
-    create_annotated_http_pod(pods, name, json!({})).await
-}
-
-/// Creates an HTTP pod with annotations.
-pub(crate) async fn create_annotated_http_pod(
-    pods: &Api<Pod>,
-    name: &str,
-    annotations: Value,
-) -> Result<(), BenchError> {
     let pod = json!({
-        "metadata": {"name": name, "annotations": annotations},
+        "metadata": {"name": name},
         "spec": {
             "automountServiceAccountToken": false,
             "terminationGracePeriodSeconds": 0,

@@ -1,5 +1,6 @@
 //! Functions for processes: memory, CPU time, signals, output.
 
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -107,4 +108,35 @@ pub(crate) fn token(
     };
     let token = said.split_whitespace().find(|word| word.starts_with("K10")).map(str::to_owned);
     token.ok_or_else(|| BenchError::Failed(format!("no token in {said:?}")))
+}
+
+/// Imports a module as an image of the node on `data`; returns the CPU time of that.
+pub(crate) fn import_image(
+    sampan: &Path,
+    data: &Path,
+    image: &str,
+    module: &Path,
+) -> Result<Duration, BenchError> {
+    let [sampan, data, module] = [sampan, data, module].map(Path::to_string_lossy);
+    cpu_of_run(&sampan, &["image", "import", image, &module, "--data-dir", &data])
+}
+
+/// A port of 127.0.0.1 on which nothing listens.
+pub(crate) fn free_address() -> std::io::Result<SocketAddr> {
+    TcpListener::bind("127.0.0.1:0")?.local_addr()
+}
+
+/// Starts a server, and waits until it listens. It ends when the result is dropped.
+pub(crate) async fn listening(
+    command: &mut tokio::process::Command,
+    address: SocketAddr,
+) -> Result<tokio::process::Child, BenchError> {
+    let mut server = command.kill_on_drop(true).spawn()?;
+    while tokio::net::TcpStream::connect(address).await.is_err() {
+        if let Some(status) = server.try_wait()? {
+            return Err(BenchError::Failed(format!("{:?} ended: {status}", command.as_std())));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(server)
 }

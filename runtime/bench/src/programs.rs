@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::node::{BenchError, NodeProcess, TEST_GUEST, create_pod};
 use crate::process;
-use crate::report::{median, row};
+use crate::report::{median, row, spread};
 
 /// Where a program finds its module's directory.
 const WORK: &str = "/work";
@@ -22,6 +22,16 @@ const TIMEOUT: Duration = Duration::from_secs(280);
 const WARM_UP: Duration = Duration::from_secs(1);
 /// The shortest and the longest measurement of a limited run. The kernel counts in hundredths of a second.
 const LIMITED: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(15));
+
+/// The ways in which wasmtime can pause a guest, with their options. Pods have fuel.
+const METERINGS: [(&str, &str); 3] = [
+    ("with fuel", "-Wfuel=1000000000000000000"),
+    ("with epochs", "-Wepoch-interruption=y,timeout=3600s"),
+    ("with neither", "-Wepoch-interruption=n"),
+];
+
+/// sampan's CPU time in a round, and wasmtime's for each of [`METERINGS`].
+type Round = (Duration, Vec<Duration>);
 
 /// A module with its arguments.
 #[derive(Clone, Debug)]
@@ -69,6 +79,9 @@ pub(crate) async fn run(
     programs: &[Program],
     rounds: usize,
 ) -> Result<(), BenchError> {
+    if programs.is_empty() {
+        return Err(BenchError::Failed("this section needs --program".to_owned()));
+    }
     let directory = tempfile::tempdir()?;
     let node = NodeProcess::ready(sampan, &directory.path().join("data"), 250).await?;
     let mut bench = Bench {
@@ -83,13 +96,13 @@ pub(crate) async fn run(
     let (mut compiling, mut running) = (Vec::new(), Vec::new());
     for program in programs {
         let what = format!("CPU time of compiling {}, image import / wasmtime compile", program.name);
-        compiling.push(ratio(&what, &bench.compile(program, rounds.max(1))?));
+        compiling.push(ratios(&what, &bench.compile(program, rounds.max(1))?));
         let what = format!("CPU time of {}, pod / wasmtime run", program.name);
-        running.push(ratio(&what, &bench.run(program, rounds.max(1)).await?));
+        running.push(ratios(&what, &bench.run(program, rounds.max(1)).await?));
         bench.limit(program, 200).await?;
     }
-    row("CPU time of compiling, geometric mean", format!("{:.2}", geometric_mean(&compiling)), "1.2");
-    row("CPU time of running, geometric mean", format!("{:.2}", geometric_mean(&running)), "1.15");
+    print_geometric_means("compiling", &compiling, ["—", "—", "1.2"]);
+    print_geometric_means("running", &running, ["1.02", "—", "—"]);
     let busy_loop = Program::new(TEST_GUEST, ["spin"]).map_err(BenchError::Failed)?;
     let busy_loop = Program { name: "a busy loop".to_owned(), ..busy_loop };
     bench.import(&busy_loop, &bench.directory.join("data"))?;
@@ -99,56 +112,69 @@ pub(crate) async fn run(
     bench.node.stop()
 }
 
-/// Prints the medians of sampan's and wasmtime's times, and returns their ratio.
-fn ratio(what: &str, rounds: &[(Duration, Duration)]) -> f64 {
-    let ours = median(rounds.iter().map(|(ours, _)| ours.as_secs_f64()));
-    let theirs = median(rounds.iter().map(|(_, theirs)| theirs.as_secs_f64()));
-    row(what, format!("{ours:.2} s / {theirs:.2} s = {:.2}", ours / theirs), "—");
-    ours / theirs
+/// Prints the ratio of sampan's time to wasmtime's for each of [`METERINGS`], and returns the medians.
+fn ratios(what: &str, rounds: &[Round]) -> Vec<f64> {
+    let seconds = median(rounds.iter().map(|(ours, _)| ours.as_secs_f64()));
+    let print = |(index, (metering, _)): (usize, (&str, &str))| {
+        let ratios =
+            rounds.iter().filter_map(|(ours, theirs)| Some(ours.div_duration_f64(*theirs.get(index)?)));
+        row(&format!("{what} {metering}"), format!("{seconds:.2} s: {}", spread(ratios.clone())), "—");
+        median(ratios)
+    };
+    METERINGS.into_iter().enumerate().map(print).collect()
 }
 
-fn geometric_mean(ratios: &[f64]) -> f64 {
-    (ratios.iter().map(|ratio| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp()
+fn print_geometric_means(what: &str, programs: &[Vec<f64>], budgets: [&str; 3]) {
+    for (index, ((metering, _), budget)) in METERINGS.into_iter().zip(budgets).enumerate() {
+        let logarithms: f64 = programs.iter().filter_map(|ratios| Some(ratios.get(index)?.ln())).sum();
+        let mean = (logarithms / programs.len() as f64).exp();
+        row(
+            &format!("CPU time of {what} / wasmtime {metering}, geometric mean"),
+            format!("{mean:.2}"),
+            budget,
+        );
+    }
 }
 
 impl Bench {
     /// Imports a program as the image that later pods run.
     fn import(&self, program: &Program, data: &Path) -> Result<Duration, BenchError> {
-        let data = data.display().to_string();
-        process::cpu_of_run(
-            &self.sampan,
-            &["image", "import", "bench/program", &program.module, "--data-dir", &data],
-        )
+        process::import_image(self.sampan.as_ref(), data, "bench/program", program.module.as_ref())
     }
 
-    fn precompiled(&self) -> String {
-        self.directory.join("program.cwasm").display().to_string()
+    /// Runs wasmtime for each of [`METERINGS`]; the path of the compiled code comes between `options` and `rest`.
+    fn wasmtime(&self, command: &str, options: &[&str], rest: &[&str]) -> Result<Vec<Duration>, BenchError> {
+        let run = |(name, metering): (&str, &str)| {
+            let compiled = self.directory.join(format!("{name}.cwasm")).display().to_string();
+            process::cpu_of_run(
+                &self.wasmtime,
+                &[&[command, metering][..], options, &[&compiled], rest].concat(),
+            )
+        };
+        METERINGS.into_iter().map(run).collect()
     }
 
     /// Compiles a program for both runtimes, in turns.
-    fn compile(&self, program: &Program, rounds: usize) -> Result<Vec<(Duration, Duration)>, BenchError> {
+    fn compile(&self, program: &Program, rounds: usize) -> Result<Vec<Round>, BenchError> {
         let compile = |round: usize| -> Result<_, BenchError> {
             // The node's directory has the compiled code after the first round.
             let empty = tempfile::tempdir()?;
             let data = if round == 0 { self.directory.as_path() } else { empty.path() }.join("data");
-            let arguments = ["compile", "-Ccache=n", "-o", &self.precompiled(), &program.module];
-            Ok((self.import(program, &data)?, process::cpu_of_run(&self.wasmtime, &arguments)?))
+            Ok((
+                self.import(program, &data)?,
+                self.wasmtime("compile", &["-Ccache=n", "-o"], &[&program.module])?,
+            ))
         };
         (0..rounds).map(compile).collect()
     }
 
     /// Runs the compiled program on both runtimes, in turns.
-    async fn run(
-        &mut self,
-        program: &Program,
-        rounds: usize,
-    ) -> Result<Vec<(Duration, Duration)>, BenchError> {
-        let (mount, precompiled) = (format!("{}::{WORK}", program.directory), self.precompiled());
-        let mut arguments = vec!["run", "--allow-precompiled", "--dir", &mount, &precompiled];
-        arguments.extend(program.arguments.iter().map(String::as_str));
+    async fn run(&mut self, program: &Program, rounds: usize) -> Result<Vec<Round>, BenchError> {
+        let mount = format!("{}::{WORK}", program.directory);
+        let arguments: Vec<&str> = program.arguments.iter().map(String::as_str).collect();
         let mut times = Vec::new();
         for _ in 0..rounds {
-            let theirs = process::cpu_of_run(&self.wasmtime, &arguments)?;
+            let theirs = self.wasmtime("run", &["--allow-precompiled", "--dir", &mount], &arguments)?;
             let before = self.node.cpu()?;
             let pod = self.create(program, None).await?;
             if !self.wait(&pod, &["Succeeded"], TIMEOUT).await? {

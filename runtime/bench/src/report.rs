@@ -62,3 +62,10 @@ pub(crate) fn median(figures: impl Iterator<Item = f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     figures.get(figures.len() / 2).copied().unwrap_or(0.0)
 }
+
+/// The median of some figures, with the least and the greatest.
+pub(crate) fn spread(figures: impl Iterator<Item = f64> + Clone) -> String {
+    let (least, greatest) =
+        (figures.clone().fold(f64::NAN, f64::min), figures.clone().fold(f64::NAN, f64::max));
+    format!("{:.2} ({least:.2} to {greatest:.2})", median(figures))
+}

@@ -170,14 +170,11 @@ impl Load {
     /// Requests per second on 16 connections. A failed request is an error.
     fn requests(self, namespace: &str, to: SocketAddr, header: &str) -> Result<f64, BenchError> {
         first_answer_on(namespace, to)?;
-        let (time, url) = (format!("-d{}", self.seconds), format!("http://{to}/healthz"));
-        let said = crate::process::run(
-            "ip",
-            &["netns", "exec", namespace, "wrk", "-t1", "-c16", &time, "-H", header, &url],
-        )?;
-        let rate = said.lines().find_map(|line| line.strip_prefix("Requests/sec:")?.trim().parse().ok());
-        rate.filter(|_| !said.contains("Socket errors") && !said.contains("Non-2xx"))
-            .ok_or_else(|| failed(said))
+        crate::wrk::rate(
+            &["ip", "netns", "exec", namespace],
+            self.seconds,
+            &["-H", header, &format!("http://{to}/healthz")],
+        )
     }
 
     /// Mbit/s on one connection.
