@@ -103,8 +103,7 @@ fn limited_store<T: Accounted>(
 }
 
 async fn core(pre: &wasmtime::InstancePre<CoreGuest>, start: InstanceContext<'_>) -> wasmtime::Result<()> {
-    let mut wasi = start.launch.core_wasi(start.wasi).await?;
-    let files = CoreFiles::new(&mut wasi, &start.launch.volumes);
+    let (wasi, files) = CoreFiles::with_context(start.wasi, start.launch).await?;
     let guest = CoreGuest { wasi, files, account: start.account };
     let mut store = limited_store(pre.module().engine(), guest, start.container)?;
     let instance = pre.instantiate_async(&mut store).await?;

@@ -9,6 +9,7 @@
 //! - in any case the guests take turns by weight (deficit round robin, see [`FairScheduler`]), so that a
 //!   hundred busy guests share the threads in proportion to their CPU requests.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,6 +37,24 @@ const BUSY_POLL_NANOS: u64 = 20_000;
 const ACTIVE_WINDOW: Duration = Duration::from_millis(50);
 /// The weight of a container without a CPU request, in thousandths of a core.
 const MIN_WEIGHT: u64 = 2;
+
+thread_local! {
+    /// When the turn of the guest that runs on this thread is over.
+    static TURN_ENDS: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Gives up the thread if the guest's turn is over. It is for host calls that take time without waiting, and burn no fuel.
+pub(crate) async fn yield_if_due() {
+    if is_turn_over() {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// It is never inlined, because its caller's stack moves between threads.
+#[inline(never)]
+fn is_turn_over() -> bool {
+    TURN_ENDS.get().is_some_and(|end| end <= Instant::now())
+}
 
 /// A token bucket of CPU nanoseconds. Pure: the time is an argument, in nanoseconds since some start.
 #[derive(Debug)]
@@ -215,6 +234,7 @@ impl<F: Future> CpuMetered<F> {
     /// Polls the guest until it waits for something, or its turn is over.
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Poll<F::Output> {
         let (account, begun, mut before) = (&self.container.account, Instant::now(), 0);
+        let outer = TURN_ENDS.replace(Some(begun + Duration::from_nanos(TIME_SLICE.unsigned_abs())));
         loop {
             let polled = account.owner().run(|| self.inner.as_mut().poll(cx));
             let elapsed = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
@@ -226,6 +246,7 @@ impl<F: Future> CpuMetered<F> {
                 || elapsed >= TIME_SLICE.unsigned_abs()
                 || account.is_killed()
             {
+                TURN_ENDS.set(outer);
                 return polled;
             }
         }
@@ -331,6 +352,17 @@ mod tests {
         for _ in 0..100 {
             assert!(deficit.visit(2, scheduler.visit(2)));
             deficit.charge(100_000);
+        }
+    }
+
+    #[test]
+    fn a_host_call_yields_only_when_its_turn_is_over() {
+        let now = Instant::now();
+        for (end, yields) in
+            [(Some(now), true), (Some(now + Duration::from_secs(3600)), false), (None, false)]
+        {
+            TURN_ENDS.set(end);
+            assert_eq!(futures::FutureExt::now_or_never(yield_if_due()).is_none(), yields);
         }
     }
 }

@@ -215,3 +215,22 @@ mod tests {
         );
     }
 }
+
+#[cfg(all(test, target_pointer_width = "64"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pool_fits_the_bounded_memories_of_a_small_board() {
+        let layout = Layout::plan(1 << 39, 256 << 20, 65_530);
+        let mut config = config_with(EngineClass::Handler, Some(layout.reservation()));
+        let engine = Engine::new(config.allocation_strategy(pool(&layout))).unwrap();
+        let module =
+            wasmtime::Module::new(&engine, wat::parse_str(r#"(module (memory (export "m") 1))"#).unwrap());
+        let mut store = wasmtime::Store::new(&engine, ());
+        store.set_fuel(u64::MAX).unwrap();
+        let instance = wasmtime::Instance::new(&mut store, &module.unwrap(), &[]).unwrap();
+        let memory = instance.get_memory(&mut store, "m").unwrap();
+        assert!(memory.grow(&mut store, 4095).is_ok() && memory.grow(&mut store, 1).is_err());
+    }
+}

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use sampan_cri::ContainerConfig;
+use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::cli::StdoutStream;
-use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::sockets::SocketAddrUse;
-use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 
 use crate::account::InstanceAccount;
 use crate::application::Grants;
 use crate::command_line::{ImageDefaults, arguments, environment, working_directory};
 use crate::container::Container;
 use crate::exec::commands::MAIN;
-use crate::fs::{FileThreads, MaterialisedFiles, Preopen, Volume};
+use crate::fs::{FileThreads, Handle, MaterialisedFiles, Volume};
 use crate::stdin::Stdin;
 use sampan_images::ImageConfig;
 
@@ -165,36 +164,21 @@ impl Launch {
         builder
     }
 
-    /// Runs blocking work that opens its preopened directories.
-    pub(crate) async fn open_directories<T: Send + 'static>(
-        self: &Arc<Self>,
-        open: impl FnOnce(&[Preopen]) -> wasmtime::Result<T> + Send + 'static,
-    ) -> wasmtime::Result<T> {
-        // Waiting for a thread would take a good part of a request's time.
-        if self.volumes.iter().all(|volume| volume.is_local()) {
-            return open(&self.files.preopens);
-        }
-        Box::pin(self.blocking(|launch| Ok(open(&launch.files.preopens)))).await?
-    }
-
-    /// Completes a context for a core module, which gets its environment and directories from wasmtime.
+    /// Opens its preopened directories, in their order.
     ///
     /// # Errors
-    /// When a directory cannot be opened.
-    pub(crate) async fn core_wasi(
-        self: &Arc<Self>,
-        mut builder: WasiCtxBuilder,
-    ) -> wasmtime::Result<WasiP1Ctx> {
-        builder.envs(&self.environment);
-        Ok(self.open_directories(|directories| preopen(builder, directories)).await?.build_p1())
+    /// When one cannot be opened.
+    pub(crate) async fn open_directories(self: &Arc<Self>) -> std::io::Result<Vec<Arc<Handle>>> {
+        let open = |launch: &Self| {
+            let mounts = launch.files.preopens.iter().zip(launch.volumes.iter());
+            mounts
+                .map(|(preopen, volume)| Ok(Arc::new(Handle::of_mount(volume, preopen.open()?.into()))))
+                .collect()
+        };
+        // Waiting for a thread would take a good part of a request's time.
+        if self.volumes.iter().all(|volume| volume.is_local()) {
+            return open(self);
+        }
+        Box::pin(self.blocking(open)).await
     }
-}
-
-/// Opens a container's directories. Blocking.
-fn preopen(mut builder: WasiCtxBuilder, directories: &[Preopen]) -> wasmtime::Result<WasiCtxBuilder> {
-    for directory in directories {
-        let permissions = if directory.read_only { FsPerms::ReadOnly } else { FsPerms::ReadWrite };
-        builder.preopened_dir(&directory.host, &directory.guest, permissions)?;
-    }
-    Ok(builder)
 }

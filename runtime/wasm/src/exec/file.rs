@@ -57,7 +57,7 @@ pub(crate) fn read(preopens: &[Preopen], working_dir: &str, path: &str) -> io::R
     let Some((directory, below)) = locate(preopens, working_dir, path) else { return Ok(None) };
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(libc::O_NONBLOCK);
-    let file = match cap_primitives::fs::open(&File::open(&directory.host)?, below.as_ref(), &options) {
+    let file = match cap_primitives::fs::open(&directory.open()?, below.as_ref(), &options) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(None);
         }

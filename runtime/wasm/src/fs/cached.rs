@@ -1,5 +1,5 @@
-//! Tells which calls on files the kernel answers from memory. They cannot block, so they run on the guest's own thread:
-//! waking another one takes ten times as long as such a call.
+//! Tells which calls on files the kernel answers from memory. They run on the guest's own thread, because waking
+//! another one takes far longer than such a call.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
@@ -66,7 +66,10 @@ mod tests {
         let (root, stall) = (mount(directory.path()), Arc::new(parking_lot::Mutex::new(())));
         let _stalled = stall.lock();
         for stall in std::iter::repeat_n(stall.clone(), 64) {
-            drop(root.volume.threads.start(move || Ok(stall.lock()).map(drop)));
+            drop(root.volume.threads.start(move || {
+                drop(stall.lock());
+                Ok(())
+            }));
         }
         let open = |name: &str, flags| root.open_when_ready(name.to_owned(), flags).now_or_never();
         let file = Arc::new(open("file", OpenFlags::default()).unwrap().unwrap());

@@ -30,7 +30,7 @@ impl NameFiles {
     pub(crate) fn write(&self, plan: &Plan, files: &MaterialisedFiles, own: &Path) -> io::Result<()> {
         let (mount, rest) = inside::locate(files, Path::new("/etc"))?;
         let etc = mount.host.join(rest);
-        if !etc.starts_with(own) || !fs::symlink_metadata(&etc)?.is_dir() {
+        if !etc.starts_with(own.canonicalize()?) || !fs::symlink_metadata(&etc)?.is_dir() {
             return Ok(());
         }
         for (name, text) in &self.0 {

@@ -160,8 +160,7 @@ impl Handle {
             let read = || read_into_vec(most, |buffer| (&*self.file).read(buffer));
             return self.when_ready(Interest::READABLE, read).await;
         }
-        // A guest that never waits must still give up its thread.
-        tokio::task::coop::consume_budget().await;
+        crate::cpu::yield_if_due().await;
         if let Some(bytes) = self.read_cached(offset, most) {
             return Ok(bytes);
         }

@@ -25,7 +25,7 @@ pub(crate) fn locate<'a>(
 /// Opens a directory; `None` if it does not exist.
 pub(crate) fn directory(files: &MaterialisedFiles, path: &Path) -> io::Result<Option<File>> {
     let (mount, rest) = locate(files, path)?;
-    open(&File::open(&mount.host)?, &rest.join("."), libc::O_DIRECTORY)
+    open(&mount.open()?, &rest.join("."), libc::O_DIRECTORY)
 }
 
 /// The directory of the mount that contains a path, and the path within it.
@@ -33,7 +33,9 @@ fn mount<'a>(launch: &'a Launch, path: &'a Path) -> io::Result<(Handle, &'a Path
     let (found, rest) = locate(&launch.files, path)?;
     let mut mounts = launch.files.preopens.iter().zip(launch.volumes.iter());
     let (_, volume) = mounts.find(|(mount, _)| std::ptr::eq(*mount, found)).ok_or(ErrorKind::NotFound)?;
-    Ok((Handle::of_mount(volume, File::open(&found.host)?.into()), rest))
+    // The directory is opened for reading, so that it can be synced.
+    let directory = open(&found.open()?, ".".as_ref(), libc::O_DIRECTORY)?.ok_or(ErrorKind::NotFound)?;
+    Ok((Handle::of_mount(volume, directory.into()), rest))
 }
 
 /// Makes a handle of a file that was opened in the directory with this path, so that it can outlast a blocking call.

@@ -5,8 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use rustix::fs::{AtFlags, CWD, Mode, OFlags};
+
 use super::inside;
 use super::plan::{Entry, FileGroup, Plan, Root};
+use crate::system::open_without_links;
 
 /// The directory for temporary files.
 const TEMPORARY: &str = "/tmp";
@@ -14,12 +17,19 @@ const TEMPORARY: &str = "/tmp";
 /// A preopened directory of the guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Preopen {
-    /// Path on the node.
+    /// Path on the node, without links.
     pub host: PathBuf,
     /// Path in the guest.
     pub guest: String,
     /// Whether writes are refused.
     pub read_only: bool,
+}
+
+impl Preopen {
+    /// Opens the directory to look up its entries, unless a link has replaced a part of its path.
+    pub(crate) fn open(&self) -> io::Result<fs::File> {
+        open_without_links(&self.host).map_err(|error| with_path(self.guest.as_ref(), &error))
+    }
 }
 
 /// A container's files as they are on disk now.
@@ -51,7 +61,8 @@ pub(crate) fn materialise(
     own: &Path,
     image: Option<&Path>,
 ) -> io::Result<MaterialisedFiles> {
-    let mut made = MaterialisedFiles::default();
+    fs::create_dir_all(own)?;
+    let (mut made, own) = (MaterialisedFiles::default(), &own.canonicalize()?);
     let image = image.filter(|_| !matches!(plan.root, Root::Mounted(_)));
     if let Some(archive) = image {
         unpack(archive, plan, own)?;
@@ -203,8 +214,7 @@ fn install_file(
 ) -> io::Result<()> {
     let Some(name) = file.guest.rsplit('/').next() else { return Ok(()) };
     let target = directory.join(name);
-    // The files of a volume are behind symbolic links; the guest gets the file itself.
-    let host = fs::canonicalize(&file.host).map_err(|error| with_path(&file.host, &error))?;
+    let host = file.host.clone();
     let exposed = file.read_only && !directory_read_only;
     if !file.read_only {
         made.writable_files.push((target.clone(), host.clone()));
@@ -215,13 +225,32 @@ fn install_file(
         }
         return Ok(());
     }
-    if exposed || fs::hard_link(&host, &target).is_err() {
-        fs::copy(&host, &target).map_err(|error| with_path(&host, &error))?;
+    let (parent, name) = open_parent(&host).map_err(|error| with_path(&host, &error))?;
+    if exposed || rustix::fs::linkat(&parent, name, CWD, &target, AtFlags::empty()).is_err() {
+        copy_in(&host, &target).map_err(|error| with_path(&host, &error))?;
         if !file.read_only {
             made.copies.push((file.guest.clone().into(), host));
         }
     }
     Ok(())
+}
+
+/// The directory of a mounted file, and the file's name.
+fn open_parent(host: &Path) -> io::Result<(fs::File, &std::ffi::OsStr)> {
+    let (parent, name) = host.parent().zip(host.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    Ok((open_without_links(parent)?, name))
+}
+
+/// Opens a mounted file, unless a link has replaced it or a part of its path.
+fn open_mounted(host: &Path, flags: OFlags) -> io::Result<fs::File> {
+    let ((parent, name), flags) = (open_parent(host)?, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC);
+    Ok(rustix::fs::openat(parent, name, flags, Mode::from_raw_mode(0o666))?.into())
+}
+
+fn copy_in(host: &Path, target: &Path) -> io::Result<()> {
+    let (mut source, mut copy) = (open_mounted(host, OFlags::RDONLY)?, fs::File::create_new(target)?);
+    copy.set_permissions(source.metadata()?.permissions())?;
+    io::copy(&mut source, &mut copy).map(drop)
 }
 
 fn same_file(one: &Path, other: &Path) -> bool {
@@ -253,7 +282,7 @@ fn copy_out(made: &MaterialisedFiles, guest: &Path, host: &Path, progress: &Atom
     let name = guest.file_name().ok_or(missing)?.to_string_lossy();
     let source = inside::file(&directory, &name)?.ok_or(missing)?;
     // It is truncated last: on a full disk, blocks that were freed first might not be available again.
-    let mut target = fs::File::options().write(true).create(true).truncate(false).open(host)?;
+    let mut target = open_mounted(host, OFlags::WRONLY | OFlags::CREATE)?;
     let mut length = 0;
     while let count @ 1.. = io::copy(&mut io::Read::take(&source, COPY_BUFFER_BYTES), &mut target)? {
         length += count;
@@ -369,7 +398,7 @@ mod tests {
         fs::write(node.path("host/..v1/key"), "one").unwrap();
         std::os::unix::fs::symlink("..v1", node.path("host/..data")).unwrap();
         std::os::unix::fs::symlink("..data/key", node.path("host/key")).unwrap();
-        let mounts = [file("/etc/key", node.path("host/key"), true)];
+        let mounts = [file("/etc/key", node.path("host/key").canonicalize().unwrap(), true)];
         let first = node.materialise(&mounts, false);
         assert_eq!(fs::read_to_string(first.preopens[1].host.join("key")).unwrap(), "one");
         assert!(first.preopens[1].read_only);
@@ -450,5 +479,26 @@ mod tests {
         let plan = plan(&[file("/x", node.path("host/none"), true)], false).unwrap();
         let error = materialise(&plan, "/", &node.path("own"), None).unwrap_err();
         assert!(error.to_string().contains("host/none"), "{error}");
+    }
+
+    #[test]
+    fn a_mounted_path_that_has_become_a_link_is_not_followed() {
+        for (link, target) in [("host/part", "other"), ("host/part/file", "../other/file")] {
+            let node = Node::new();
+            for directory in ["host/part", "host/other"] {
+                fs::create_dir(node.path(directory)).unwrap();
+                fs::write(node.path(directory).join("file"), directory).unwrap();
+            }
+            let (host, part) = (node.path("host/part/file"), node.path("host/part"));
+            let part = Preopen { host: part, guest: "/part".into(), read_only: false };
+            let mut made = node.materialise(&[file("/file", host.clone(), true)], false);
+            made.copies.push(("/file".into(), host.clone()));
+            fs::rename(node.path(link), node.path("host/moved")).unwrap();
+            std::os::unix::fs::symlink(target, node.path(link)).unwrap();
+            assert_eq!(part.open().is_err(), link == "host/part");
+            assert!(copy_in(&host, &node.path("copy")).is_err());
+            write_back(&made, &AtomicU64::default());
+            assert_eq!(fs::read_to_string(host).unwrap(), "host/other");
+        }
     }
 }

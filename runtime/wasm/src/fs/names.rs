@@ -49,8 +49,7 @@ impl Handle {
         flags: OpenFlags,
     ) -> io::Result<Self> {
         let path: Arc<Path> = Path::new(&path).into();
-        // A guest that never waits must still give up its thread.
-        tokio::task::coop::consume_budget().await;
+        crate::cpu::yield_if_due().await;
         loop {
             let path = path.clone();
             // A write may hold the lock of a volume's size while it waits for the disk.

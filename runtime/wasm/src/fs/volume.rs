@@ -115,7 +115,7 @@ impl Volumes {
             }
         }
         let volumes = files.preopens.iter().map(|preopen| {
-            let path = preopen.host.canonicalize()?;
+            let path = preopen.host.clone();
             let (device, is_in_memory) = (fs::metadata(&path)?.dev(), crate::system::is_in_memory(&path));
             Ok(Arc::new(Volume {
                 threads: threads.clone(),

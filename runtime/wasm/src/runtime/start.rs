@@ -401,11 +401,15 @@ enum Transition {
     Exited,
 }
 
-/// Finds out the types of the mounts' host paths, then plans the files. Blocking.
+/// Resolves the mounts' host paths and finds out their types, then plans the files. Blocking.
+///
+/// No link on such a path is followed later: a container that has a whole volume could replace a `subPath` by one.
 fn plan_mounts(mounts: &[Mount], read_only_root: bool) -> Result<Plan, MountError> {
     let mut kinds = Vec::with_capacity(mounts.len());
     for mount in mounts {
-        kinds.push((mount.clone(), kind(&mount.host_path)?));
+        let inaccessible = |source| MountError::Inaccessible { path: mount.host_path.clone(), source };
+        let host_path = mount.host_path.canonicalize().map_err(inaccessible)?;
+        kinds.push((Mount { host_path, ..mount.clone() }, kind(&mount.host_path)?));
     }
     Ok(plan(&kinds, read_only_root)?)
 }

@@ -55,6 +55,8 @@ sampan_util::by_system! {
     /// Whether a directory is on a file system in memory.
     pub(crate) fn is_in_memory(directory: &Path) -> bool;
 
+    /// Opens a directory to look up its entries. Fails if there is a link on its absolute path.
+    pub(crate) fn open_without_links(directory: &Path) -> io::Result<File>;
     /// The type of an entry below a directory, if the kernel finds it without a disk or another file system. Fails with
     /// `NotFound` only if the entry is known not to exist.
     pub(crate) fn cached_file_type(directory: &File, path: &Path, links: FollowSymlinks, medium: Medium) -> io::Result<FileType>;

@@ -80,6 +80,11 @@ pub(super) fn is_in_memory(_: &Path) -> bool {
     false
 }
 
+pub(super) fn open_without_links(directory: &Path) -> io::Result<File> {
+    let open = |parent, name| cap_primitives::fs::open_dir_nofollow(&parent, Path::new(name));
+    directory.strip_prefix("/").map_err(io::Error::other)?.iter().try_fold(File::open("/")?, open)
+}
+
 pub(super) fn cached_file_type(
     _: &File,
     _: &Path,

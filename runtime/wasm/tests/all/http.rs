@@ -95,20 +95,18 @@ async fn requests_at_once_each_get_a_new_instance_of_a_module_without_the_mark()
 async fn a_body_of_many_writes_arrives_whole_whether_or_not_it_fits_into_the_buffer() {
     let node = Node::new();
     let pod = node.pod("127.42.8.77").await;
-    let squares = text::handler(
-        "(call $zeros (local.get $in) (local.get $out) (i32.mul (local.get $n) (local.get $n)))",
-    );
-    pod.start(serving(&node.image(Flavor::HttpP2, &squares), &[18_081])).await;
-    let mut writes = 0;
-    while writes < 100 {
-        let (mut stream, mut response) = (TcpStream::connect("127.42.8.77:18081").await.unwrap(), Vec::new());
+    for writes in [3, 16, 100_u16] {
+        let handler =
+            text::handler(&format!("(call $zeros (local.get $in) (local.get $out) (i32.const {writes}))"));
+        let config = serving(&node.image(Flavor::HttpP2, &handler), &[18_000 + writes]);
+        pod.start(ContainerConfig { name: format!("writes-{writes}"), ..config }).await;
+        let (mut stream, mut response) =
+            (TcpStream::connect(("127.42.8.77", 18_000 + writes)).await.unwrap(), Vec::new());
         stream.write_all(b"GET / HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n").await.unwrap();
         stream.read_to_end(&mut response).await.unwrap();
         assert!(response.ends_with(b"\r\n0\r\n\r\n"));
         let zeros = response.iter().filter(|byte| **byte == 0).count();
-        // Another instance takes the request if the last one has not returned yet.
-        writes = (zeros / 4096).isqrt().max(1).pow(2);
-        assert_eq!(zeros, writes * 4096);
+        assert_eq!(zeros, usize::from(writes) * 4096);
     }
 }
 

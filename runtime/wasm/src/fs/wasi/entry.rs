@@ -11,6 +11,9 @@ use crate::account::heap::Owner;
 use crate::fs::handle::FileKind;
 use crate::fs::{Handle, OpenFlags};
 
+/// A directory that every system has, that never blocks, and that has the file `null`.
+pub(super) const PLACEHOLDER: &str = "/dev";
+
 /// The thread on which one of wasmtime's functions runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Thread {
@@ -42,8 +45,7 @@ impl Access<'_> {
     }
 }
 
-/// Entries to copy from, because wasmtime's constructors take a file of their own. They have a directory that every system
-/// has, that never blocks, and that has the file `null`.
+/// Entries to copy from, because wasmtime's constructors take a file of their own.
 pub(super) fn placeholders(thread: Thread) -> io::Result<&'static (Dir, File)> {
     static FOR_GUEST: OnceLock<(Dir, File)> = OnceLock::new();
     static FOR_FILES: OnceLock<(Dir, File)> = OnceLock::new();
@@ -53,7 +55,7 @@ pub(super) fn placeholders(thread: Thread) -> io::Result<&'static (Dir, File)> {
         return Ok(placeholders);
     }
     Owner::NODE.run(|| {
-        let open = || std::fs::File::open("/dev");
+        let open = || std::fs::File::open(PLACEHOLDER);
         let directory = Dir::new(open()?, FsPerms::ReadOnly, OpenMode::READ, is_in_place);
         let file = File::new(open()?, FsPerms::ReadOnly, OpenMode::READ, is_in_place);
         Ok(cell.get_or_init(|| (directory, file)))
@@ -66,6 +68,11 @@ pub(super) fn entry(handle: &Handle, flags: OpenFlags) -> io::Result<Descriptor>
     mode.set(OpenMode::READ, reads);
     mode.set(OpenMode::WRITE, writes);
     entry_on(handle, mode, Thread::Files)
+}
+
+/// The flags that a preopened directory reports.
+pub(super) fn flags_of_mount(handle: &Handle) -> OpenFlags {
+    OpenFlags { read: true, write: !handle.volume.read_only, ..OpenFlags::default() }
 }
 
 /// Makes a handle's entry run functions on the guest's thread. Returns the old entry, which the caller puts back.

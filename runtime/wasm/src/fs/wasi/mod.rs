@@ -13,19 +13,17 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
-use cap_primitives::ambient_authority;
-use cap_primitives::fs::open_ambient_dir;
 use rustix::io::Errno;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
 use wasmtime_wasi::filesystem::{Descriptor, WasiFilesystem, WasiFilesystemView as _};
 use wasmtime_wasi::p2::bindings::filesystem::types;
 
-use self::entry::{Access, Thread, entry, move_to_guest_thread};
+use self::entry::{Access, Thread, entry, flags_of_mount, move_to_guest_thread};
 pub(crate) use self::p1::{CoreFiles, add_to_core_linker};
 pub(crate) use self::streams::Input;
 use super::handle::FileKind;
-use super::{Handle, OpenFlags, Preopen};
+use super::{Handle, OpenFlags};
 use crate::guest::Guest;
 use crate::net::{P2_VERSION, P3_VERSION};
 
@@ -35,7 +33,7 @@ pub(crate) struct Files {
     /// By the numbers of their resources.
     open: HashMap<u32, Arc<Handle>>,
     /// Its preopened directories. They are opened when it first asks for them, which many requests never do.
-    preopens: Vec<Arc<std::fs::File>>,
+    preopens: Vec<Arc<Handle>>,
 }
 
 /// Replaces the functions of WASI 0.2 and 0.3.
@@ -88,15 +86,12 @@ impl Guest {
     async fn directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
         let launch = self.launch.clone();
         if self.files.preopens.is_empty() {
-            self.files.preopens =
-                launch.open_directories(|all| all.iter().map(open_preopen).collect()).await?;
+            self.files.preopens = launch.open_directories().await?;
         }
-        let mounts = launch.files.preopens.iter().zip(launch.volumes.iter());
         let mut directories = Vec::new();
-        for ((preopen, volume), file) in mounts.zip(self.files.preopens.clone()) {
-            let flags = OpenFlags { read: true, write: !preopen.read_only, ..OpenFlags::default() };
-            directories
-                .push((self.add_handle(Handle::of_mount(volume, file), flags)?, preopen.guest.clone()));
+        for (preopen, handle) in launch.files.preopens.iter().zip(self.files.preopens.clone()) {
+            let flags = flags_of_mount(&handle);
+            directories.push((self.add_handle(handle, flags)?, preopen.guest.clone()));
         }
         Ok(directories)
     }
@@ -129,17 +124,15 @@ impl Guest {
     }
 
     /// Gives the guest a file that was opened with these flags.
-    fn add_handle(&mut self, handle: Handle, flags: OpenFlags) -> wasmtime::Result<Resource<Descriptor>> {
+    fn add_handle(
+        &mut self,
+        handle: Arc<Handle>,
+        flags: OpenFlags,
+    ) -> wasmtime::Result<Resource<Descriptor>> {
         let resource = self.table().push(entry(&handle, flags)?)?;
-        self.files.open.insert(resource.rep(), Arc::new(handle));
+        self.files.open.insert(resource.rep(), handle);
         Ok(resource)
     }
-}
-
-/// Blocking.
-fn open_preopen(preopen: &Preopen) -> wasmtime::Result<Arc<std::fs::File>> {
-    let failed = |error| wasmtime::format_err!("failed to open the directory {}: {error}", preopen.guest);
-    open_ambient_dir(&preopen.host, ambient_authority()).map(Arc::new).map_err(failed)
 }
 
 /// The handle, unless it is a directory: then the error.

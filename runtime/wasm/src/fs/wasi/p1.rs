@@ -10,7 +10,6 @@ use cap_primitives::fs::FollowSymlinks;
 use futures::FutureExt as _;
 use rustix::io::Errno as SystemErrno;
 use wasmtime::{AsContextMut as _, Caller, Extern, Linker};
-use wasmtime_wasi::WasiView as _;
 use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::p1::types::{
@@ -18,14 +17,18 @@ use wasmtime_wasi::p1::types::{
 };
 use wasmtime_wasi::p1::wasi_snapshot_preview1::{self as standard, WasiSnapshotPreview1 as _};
 use wasmtime_wasi::p2::bindings::filesystem::types::DescriptorFlags;
+use wasmtime_wasi::{FsPerms, WasiCtxBuilder, WasiView as _};
 use wiggle::{GuestMemory, GuestPtr};
 
-use super::entry::{Access, Thread, entry, file_of, move_to_guest_thread, placeholders};
+use super::entry::{
+    Access, PLACEHOLDER, Thread, entry, file_of, flags_of_mount, move_to_guest_thread, placeholders,
+};
 use super::{not_directory, operation, p2};
 use crate::account::reserve_descriptor;
+use crate::fs::OpenFlags;
 use crate::fs::handle::{FileKind, Handle, MAX_WRITE, Position};
-use crate::fs::{OpenFlags, Volume};
 use crate::guest::CoreGuest;
+use crate::launch::Launch;
 
 /// The descriptor of the first preopened directory.
 const FIRST_PREOPEN: i32 = 3;
@@ -40,18 +43,29 @@ struct OpenDescriptor {
 }
 
 impl CoreFiles {
-    /// The preopened directories of a new context.
-    pub(crate) fn new(wasi: &mut WasiP1Ctx, volumes: &[Arc<Volume>]) -> Self {
+    /// Completes a module's context with its environment and its preopened directories.
+    ///
+    /// # Errors
+    /// When a directory cannot be opened.
+    pub(crate) async fn with_context(
+        mut builder: WasiCtxBuilder,
+        launch: &Arc<Launch>,
+    ) -> wasmtime::Result<(WasiP1Ctx, Self)> {
+        let handles = launch.open_directories().await?;
+        // wasmtime numbers only directories that it has opened itself.
+        for preopen in &launch.files.preopens {
+            builder.preopened_dir(PLACEHOLDER, &preopen.guest, FsPerms::ReadOnly)?;
+        }
+        let mut wasi = builder.envs(launch.environment()).build_p1();
         // The first call of any function puts the directories into the table, in their order.
         let _ = wasi.fd_prestat_get(&mut GuestMemory::Unshared(&mut []), FIRST_PREOPEN.into());
-        let handles = entries(wasi)
-            .zip(volumes)
-            .map(|(entry, volume)| Handle::of_mount(volume, file_of(entry).clone()));
-        Self(
-            (FIRST_PREOPEN..)
-                .zip(handles.map(|handle| OpenDescriptor { handle: Arc::new(handle), appends: false }))
-                .collect(),
-        )
+        for (placeholder, handle) in entries(&mut wasi).zip(&handles) {
+            *placeholder = entry(handle, flags_of_mount(handle))?;
+        }
+        // The context's own list would keep the placeholders open.
+        *wasi.ctx().ctx.filesystem() = Default::default();
+        let opened = handles.into_iter().map(|handle| OpenDescriptor { handle, appends: false });
+        Ok((wasi, Self((FIRST_PREOPEN..).zip(opened).collect())))
     }
 }
 
@@ -333,7 +347,7 @@ macro_rules! delegate {
     };
     ($linker:ident, $name:ident($($argument:ident: $type:ty),*), |$call:ident, $fd:ident| $in_place:expr) => {
         define!($linker, $name($fd: i32 $(, $argument: $type)*), |$call| {
-            tokio::task::coop::consume_budget().await;
+            crate::cpu::yield_if_due().await;
             let entry: Option<Descriptor> = $in_place;
             let standard = standard::$name($call.wasi, &mut $call.memory, $fd, $($argument),*);
             let code = match $call.files.get(&$fd).filter(|_| entry.is_none()) {

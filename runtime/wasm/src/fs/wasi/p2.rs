@@ -25,7 +25,7 @@ macro_rules! delegate {
             &method(stringify!($name)),
             |mut store: Store<'_>, (this, $($argument,)*): (Receiver, $($type,)*)| {
                 Box::new(async move {
-                    tokio::task::coop::consume_budget().await;
+                    crate::cpu::yield_if_due().await;
                     let guest = store.data_mut();
                     let (threads, entry) = (guest.container().threads.clone(), guest.allow_in_place(&this, $access)?);
                     let mut files = guest.filesystem();
@@ -74,7 +74,7 @@ async fn open_at(mut store: Store<'_>, (this, lookup, path, open, access): Open)
     };
     let directory = store.data().handle(&this)?;
     match directory.open_when_ready(path, flags).await {
-        Ok(opened) => Ok((Ok(store.data_mut().add_handle(opened, flags)?),)),
+        Ok(opened) => Ok((Ok(store.data_mut().add_handle(opened.into(), flags)?),)),
         Err(error) => Ok((Err(code(error)),)),
     }
 }

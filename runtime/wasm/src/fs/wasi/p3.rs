@@ -45,7 +45,7 @@ macro_rules! delegate {
             &method(stringify!($name)),
             |accessor: &Accessor<Guest>, (this, $($argument,)*): (Receiver, $($type,)*)| {
                 Box::pin(async move {
-                    tokio::task::coop::consume_budget().await;
+                    crate::cpu::yield_if_due().await;
                     let entry = accessor.with(|mut store| store.data_mut().allow_in_place(&this, $access))?;
                     let threads = accessor.with(|mut store| store.data_mut().container().threads.clone());
                     let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
@@ -97,9 +97,9 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
                 };
                 let directory = accessor.with(|mut store| store.data_mut().handle(&this))?;
                 match directory.open_when_ready(path, flags).await {
-                    Ok(opened) => {
-                        Ok((Ok(accessor.with(|mut store| store.data_mut().add_handle(opened, flags))?),))
-                    }
+                    Ok(opened) => Ok((Ok(
+                        accessor.with(|mut store| store.data_mut().add_handle(opened.into(), flags))?
+                    ),)),
                     Err(error) => Ok((Err(code(error)),)),
                 }
             })

@@ -77,6 +77,15 @@ pub(super) fn is_in_memory(directory: &Path) -> bool {
     rustix::fs::statfs(directory).is_ok_and(|disk| i128::from(disk.f_type) == i128::from(libc::TMPFS_MAGIC))
 }
 
+pub(super) fn open_without_links(directory: &Path) -> io::Result<File> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    match rustix::fs::openat2(rustix::fs::CWD, directory, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) {
+        // Linux before 5.6 lacks the call, and old seccomp profiles forbid it.
+        Err(Errno::NOSYS | Errno::PERM) => super::portable::open_without_links(directory),
+        opened => Ok(opened?.into()),
+    }
+}
+
 /// On a disk this needs Linux 5.12.
 pub(super) fn cached_file_type(
     directory: &File,
