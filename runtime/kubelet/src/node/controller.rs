@@ -315,7 +315,7 @@ impl NodeController {
 
 /// The pause after a failed registration. It grows only with a server's refusals: an attempt without a server costs no traffic.
 fn registration_pause(error: &kube::Error, refusals: &mut u32) -> Duration {
-    if !matches!(error, kube::Error::Api(status) if status.code != 503) {
+    if !matches!(error, kube::Error::Api(status) if !matches!(status.code, 503 | 504)) {
         return RETRY;
     }
     *refusals = refusals.saturating_add(1);
@@ -375,7 +375,7 @@ mod tests {
 
     #[test]
     fn a_refused_registration_backs_off() {
-        for (code, last) in [(403, MAX_REFUSAL_PAUSE), (507, MAX_REFUSAL_PAUSE), (503, RETRY)] {
+        for (code, last) in [(403, MAX_REFUSAL_PAUSE), (507, MAX_REFUSAL_PAUSE), (503, RETRY), (504, RETRY)] {
             let error =
                 kube::Error::Api(serde_json::from_value(json!({"status": "Failure", "code": code})).unwrap());
             let mut refusals = 0;

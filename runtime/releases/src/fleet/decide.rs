@@ -126,7 +126,7 @@ impl<'a> Observed<'a> {
         // A site whose downloads wait for the next month must neither hold up its wave nor miss its time limit.
         let has_images =
             summary.running.as_ref() == Some(target) || step.is_some_and(|step| step > Step::Preparing);
-        let is_online = state.is_online() && (has_images || !state.is_capped());
+        let is_online = state.is_online() && (has_images || failure.is_some() || !state.is_capped());
         let progress =
             match (failure.or(opening.err().filter(|_| is_online).map(|error| error.to_string())), step) {
                 _ if summary.running.as_ref() == Some(target) => Progress::Succeeded,
@@ -280,8 +280,10 @@ pub(super) fn assign(status: &Status, observed: &Observed<'_>, name: &str, state
     }
     let next = status.next.as_ref().map(|next| &next.revision);
     let target = next.filter(|next| rollout.is_for(next) && !observed.forbids_target(status, state));
+    // Without a policy, nobody has chosen the time limit, and no later wave needs protection.
+    let may_be_late = observed.spec.rollout_policy.is_none() && !rollout.waves.is_complete();
     let is_admitted = rollout.waves.admits(name)
-        || rollout.late.get(name).is_some_and(|then| *then != state.variables_key());
+        || rollout.late.get(name).is_some_and(|then| may_be_late || *then != state.variables_key());
     // Only its preparation shows whether a site at its data cap needs downloads, and so whether a wave can take it.
     let is_behind = target.zip(state.running()).is_some_and(|(target, running)| target.key() != *running);
     let awaits_wave = !is_admitted && !rollout.is_stopped && is_behind && state.is_capped();

@@ -463,3 +463,62 @@ fn a_site_checks_a_rejected_version_ever_more_rarely_and_keeps_its_images() {
     }
     assert_eq!(minutes, [10, 30, 70].into());
 }
+
+#[test]
+fn without_a_policy_a_late_site_completes_its_update() {
+    let mut cluster = Cluster::new("a", json!({"siteSelector": {}}));
+    cluster.release("1");
+    cluster.stalled = "a";
+    cluster.release("2");
+    cluster.now += Duration::from_secs(25 * 3600);
+    cluster.settle();
+    cluster.stalled = "";
+    assert_eq!(cluster.settle(), ["a"]);
+    cluster.says("Ready", "version 2");
+}
+
+#[test]
+fn a_site_that_rejects_the_good_version_too_keeps_the_images_of_both() {
+    let mut cluster = Cluster::running("ab");
+    cluster.plug("a", false);
+    cluster.release("2");
+    cluster.plug("a", true);
+    cluster.site("a").variables.insert("INVALID".into(), "23".into());
+    cluster.release("3");
+    let kept: BTreeSet<_> = cluster.statuses["a"].bundles().map(|bundle| bundle.version.as_str()).collect();
+    assert_eq!(kept, ["1", "2", "3"].into());
+}
+
+#[test]
+fn a_site_at_its_data_cap_follows_its_own_variables_before_its_wave() {
+    let mut cluster = Cluster::running("ab");
+    cluster.cap("b");
+    cluster.stalled = "a";
+    cluster.release("2");
+    cluster.site("b").variables.insert("NEW".into(), String::new());
+    assert_eq!((cluster.settle(), cluster.versions()), (vec!["b".into()], "11".into()));
+}
+
+#[test]
+fn a_rejection_at_the_data_cap_stops_the_rollout() {
+    let mut cluster = Cluster::running("a");
+    cluster.cap("a");
+    cluster.stalled = "a";
+    cluster.release("2");
+    let status = cluster.statuses.get_mut("a").unwrap();
+    status.advance(&status.next.clone().unwrap(), &Report::Failed("it is invalid".into()), NOW);
+    cluster.settle();
+    cluster.says("Stopped", "it is invalid");
+}
+
+#[test]
+fn a_version_that_was_applied_twice_still_stops_being_good() {
+    let mut cluster = Cluster::running("ab");
+    cluster.release("2");
+    let again = Bundle { origin: Origin::File, ..cluster.status.current.clone().unwrap().bundle };
+    cluster.status.offer(again, Permission::Newer).unwrap();
+    cluster.settle();
+    cluster.break_in_probation("a");
+    cluster.settle();
+    assert_eq!(cluster.status.current.unwrap().bundle.version, "1");
+}

@@ -89,9 +89,9 @@ pub(crate) struct Status {
     /// Whether the site's update must not switch, because no wave has admitted it yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) awaits_wave: bool,
-    /// The bundle that the site has rejected and will check again. Its nodes keep the images meanwhile.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) rejected_bundle: Option<Bundle>,
+    /// The bundles that the site has rejected and will check again. Its nodes keep the images meanwhile.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rejected_bundles: Vec<Bundle>,
     /// How often the site has checked a rejected update again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rechecks: Option<u32>,
@@ -267,7 +267,7 @@ impl Status {
         self.revisions()
             .map(|revision| &revision.bundle)
             .chain(&self.available)
-            .chain(&self.rejected_bundle)
+            .chain(&self.rejected_bundles)
             .chain(of_sites)
     }
 

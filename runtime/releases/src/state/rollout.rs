@@ -124,6 +124,9 @@ impl Status {
         abandoned.truncate(MAX_ABANDONED);
         (rollout.target, rollout.abandoned) = (Some(next.revision.clone()), abandoned);
         (rollout.waves, rollout.is_stopped) = (Waves::default(), false);
+        if self.current.as_ref().is_some_and(|current| rollout.is_for(current)) {
+            rollout.before.clone_from(&self.current);
+        }
     }
 
     /// Records the verdict of the waves. If sites go back during their probation, a revision may stop being good again.
@@ -134,7 +137,10 @@ impl Status {
         let was_stopped = std::mem::replace(&mut rollout.is_stopped, matches!(verdict, Verdict::Stopped(_)));
         match verdict {
             Verdict::Complete if self.next.is_some() => {
-                rollout.before.clone_from(&self.current);
+                // A revision that is applied again has not replaced itself.
+                if !self.current.as_ref().is_some_and(|current| current.is_same(&target)) {
+                    rollout.before.clone_from(&self.current);
+                }
                 self.take_available(&target);
                 self.make_current(&target);
                 self.next = None;

@@ -131,9 +131,13 @@ impl Status {
         let otherwise = assignment.wanted.as_ref().filter(|_| !self.has_any(&assignment.ahead)).map(at_site);
         let is_rejected =
             |revision: &&Revision| self.rejected.iter().any(|rejected| rejected.concerns(revision));
-        self.rejected_bundle =
-            candidate.iter().chain(&otherwise).find(is_rejected).map(|revision| revision.bundle.clone());
-        let candidate = candidate.filter(|candidate| !self.is_refused(candidate));
+        self.rejected_bundles =
+            candidate.iter().chain(&otherwise).filter(is_rejected).map(|one| one.bundle.clone()).collect();
+        // A change of the site's own variables must not wait for a wave.
+        let is_changed =
+            |current: &Revision| !at_site(current).is_same(current) && !self.is_refused(&at_site(current));
+        let is_deferred = assignment.awaits_wave && self.current.as_ref().is_some_and(is_changed);
+        let candidate = candidate.filter(|candidate| !is_deferred && !self.is_refused(candidate));
         self.awaits_wave = assignment.awaits_wave && candidate.is_some();
         let wanted = candidate.or(otherwise.filter(|wanted| !self.is_refused(wanted)));
         let variables = wanted.as_ref().or(self.current.as_ref()).map(with_own).unwrap_or_default();
