@@ -12,8 +12,7 @@ const INTERVAL = 10_000;
 /** Samples that are further apart have a time between them that was not measured. */
 export const MAX_GAP = 4 * INTERVAL;
 
-/** `measured` is the node's timestamp. */
-export type Sample = { time: number; cpu: number; memory: number; measured?: string };
+export type Sample = { time: number; cpu: number; memory: number };
 export type Usage = {
   /** The latest sample of each object, by `objectKey`. */
   latest: Map<string, Sample>;
@@ -25,9 +24,7 @@ export type Usage = {
 const histories = new Map<string, Sample[]>();
 
 function record(url: string, sample: Sample) {
-  const history = histories.get(url) ?? [];
-  // The server repeats the measurement of a metered node for some minutes.
-  if (!sample.measured || sample.measured !== history.at(-1)?.measured) histories.set(url, [...history, sample]);
+  histories.set(url, [...(histories.get(url) ?? []), sample]);
 }
 
 function expire(now: number) {
@@ -55,7 +52,7 @@ async function measure(source: Source, signal: AbortSignal): Promise<Usage> {
   const now = Date.now();
   const latest = new Map<string, Sample>();
   for (const item of source.name ? [response] : (response.items ?? [])) {
-    const sample = { ...sum(now, item.containers?.map((container: Json) => container.usage) ?? [item.usage]), measured: item.timestamp };
+    const sample = sum(now, item.containers?.map((container: Json) => container.usage) ?? [item.usage]);
     latest.set(objectKey(item), sample);
     record(metricsUrl({ kind: source.kind, namespace: item.metadata.namespace ?? "", name: item.metadata.name }), sample);
   }
