@@ -179,7 +179,8 @@ impl Broker {
         reason: Option<u8>,
     ) -> Result<(), Ending> {
         let must_wait = reason.is_none() && self.log.has_pending();
-        if must_wait && self.log.needs_commit() {
+        let session = self.connection(id)?.session;
+        if must_wait && (self.log.needs_commit() || self.owes_deferred(session)) {
             self.commit_soon();
         }
         let connection = self.connection(id)?;

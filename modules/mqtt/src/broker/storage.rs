@@ -121,6 +121,12 @@ impl Broker {
         self.log.queues_awaiting(sequence).any(is_bridge) && !is_bridge(id) && !self.log.is_failing()
     }
 
+    /// Whether a session has yet to acknowledge a deferred message. A handler does so only when its own are acknowledged.
+    pub(super) fn owes_deferred(&self, session: QueueId) -> bool {
+        let is_member = |id| self.state.queues.get(&id).is_some_and(|queue| queue.members.contains(&session));
+        self.log.queues_awaiting_any().any(|id| id == session || is_member(id))
+    }
+
     pub(super) fn storage_deadline(&self) -> Option<Duration> {
         let Schedule { commit_backoff, maintenance_backoff, wants_room, is_untidy, .. } = &self.storage;
         let now = self.state.now;

@@ -65,6 +65,11 @@ impl Log {
             .map(|delivery| delivery.queue)
     }
 
+    /// The queues that still need any deferred message.
+    pub fn queues_awaiting_any(&self) -> impl Iterator<Item = QueueId> {
+        self.open_deliveries().map(|delivery| delivery.queue)
+    }
+
     /// Discards the pending records if they are all delivered messages, and returns whether it has.
     pub fn discard_delivered(&mut self) -> bool {
         let is_done = self.has_pending() && !self.needs_commit() && self.open_deliveries().next().is_none();

@@ -43,6 +43,17 @@ fn a_slow_subscriber_delays_one_acknowledgement_and_loses_nothing() {
 }
 
 #[test]
+fn a_subscriber_that_publishes_before_it_acknowledges_does_not_wait() {
+    let (mut lab, mut writer, [mut handler, _other]) = connected();
+    lab.register("cloud", "alarm");
+    let _cloud = lab.connect(&login("cloud"));
+    lab.wait(Duration::from_mins(1));
+    assert_eq!(lab.publish(&mut writer, &numbered("t", 0, 1)), None);
+    assert_eq!(lab.next(&mut handler).unwrap().kind, kind::PUBLISH);
+    assert_eq!(lab.publish(&mut handler, &numbered("alarm", 1, 1)), Some(0));
+}
+
+#[test]
 fn bursts_retained_messages_and_those_of_qos_2_do_not_wait() {
     let plain = || numbered("t", 0, 1);
     for (message, waiting) in [
