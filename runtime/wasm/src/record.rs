@@ -257,11 +257,7 @@ impl Records {
     /// # Errors
     /// When the file cannot be written.
     pub(crate) fn save_sandbox(&self, record: &SandboxRecord) -> io::Result<()> {
-        let path = sandbox_path(&record.id);
-        self.save(&path, record)?;
-        // The record of a container's end needs no such call: ext4 starts the writeback of a file that replaces another.
-        crate::logs::start_writeback(&self.directory.join(path));
-        Ok(())
+        self.save(&sandbox_path(&record.id), record)
     }
 
     /// Writes a container's record.

@@ -9,7 +9,6 @@ mod format;
 mod pace;
 mod rotate;
 mod stream;
-mod writeback;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -30,7 +29,6 @@ use self::pace::{FlushPacer, FlushTime};
 use self::rotate::LogFile;
 pub use self::rotate::Rotation;
 pub(crate) use self::stream::LogStream;
-pub(crate) use self::writeback::start_writeback;
 
 /// How many bytes may wait to be written; then the guest waits.
 const CAPACITY: usize = 512 << 10;
@@ -237,9 +235,6 @@ impl Log {
             FlushTime::After(delay) if !closed => self.write_later(writer, delay),
             FlushTime::After(_) | FlushTime::Now => self.write_buffer(writer),
         }
-        if closed {
-            start_writeback(writer.file.path());
-        }
         closed
     }
 
@@ -256,9 +251,6 @@ impl Log {
                 let mut writer = log.0.writer.lock();
                 writer.has_timer = false;
                 log.write_buffer(&mut writer);
-                if writer.pace.outlasts_writeback() {
-                    start_writeback(writer.file.path());
-                }
             });
         });
     }
@@ -316,24 +308,6 @@ mod tests {
         assert_eq!(log_lines(&log, 5).await, 30);
         log.close().await;
         assert_eq!(lines_in_file(&log), 35);
-    }
-
-    #[cfg(target_os = "linux")]
-    #[tokio::test]
-    async fn a_closed_log_leaves_no_pages_for_a_later_writeback() {
-        // The kernel counts the dirty pages that a thread discards.
-        let discarded = || {
-            let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
-            counters.lines().find(|line| line.starts_with("cancelled_write_bytes")).unwrap().to_owned()
-        };
-        let directory = tempfile::tempdir_in("/var/tmp").unwrap();
-        let path = directory.path().join("0.log");
-        let log = Log::new(path.clone(), Rotation::default(), Duration::ZERO, Handle::current());
-        log.line("text");
-        log.close().await;
-        let before = discarded();
-        std::fs::File::create(path).unwrap();
-        assert_eq!(discarded(), before);
     }
 
     #[tokio::test]

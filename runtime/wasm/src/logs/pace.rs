@@ -10,8 +10,6 @@ use std::time::{Duration, Instant, SystemTime};
 const PROMPT_BATCHES: u8 = 16;
 /// From how many bytes on a buffer is written at once.
 const MAX_BUFFER: usize = 32 << 10;
-/// How long Linux keeps a changed page in memory by default.
-const KERNEL_WRITEBACK: Duration = Duration::from_secs(30);
 
 /// When the buffer is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,11 +31,6 @@ impl FlushPacer {
     /// Lines are buffered for at most `interval`; a pause of that length is a silence.
     pub(super) fn new(interval: Duration) -> Self {
         Self { interval, last_batch: None, prompt: 0 }
-    }
-
-    /// Whether the kernel would write each interval's lines to the device before the next ones follow.
-    pub(super) fn outlasts_writeback(&self) -> bool {
-        self.interval >= KERNEL_WRITEBACK
     }
 
     /// A batch of lines was added, and the buffer now has `buffered` bytes.
