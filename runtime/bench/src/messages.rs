@@ -1,4 +1,4 @@
-//! A handler for messages behind Mosquitto. Each call gets a new instance, logs two lines and publishes a message.
+//! A handler for messages behind Mosquitto. Each call gets a new instance, and looks up a setting and a stored value.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -14,8 +14,8 @@ use crate::node::{BenchError, NodeProcess, create_pod};
 use crate::process;
 use crate::report::{row, spread};
 
-const GUEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/msgguest.wasm");
-const MESSAGES: u32 = 20_000;
+const GUEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/meter-alarm.wasm");
+const MESSAGES: u32 = 10_000;
 
 pub(crate) async fn run(sampan: &Path, rounds: usize) -> Result<(), BenchError> {
     let (directory, address) = (tempfile::tempdir()?, process::free_address()?);
@@ -32,13 +32,14 @@ pub(crate) async fn run(sampan: &Path, rounds: usize) -> Result<(), BenchError> 
 
     let mut measured = Vec::new();
     for round in 0..rounds.max(1) {
-        // The session exists before the first message, so the subscriber gets them all.
-        let subscribe = format!("mosquitto_sub -p {port} -q 1 -c -i round-{round} -t out/{round} -W 120");
+        // Only the last reading raises an alarm. The session exists before, so the subscriber cannot miss it.
+        let subscribe = format!("mosquitto_sub -p {port} -q 1 -c -i bench -t meter/alarm -W 60");
         process::run("sh", &["-c", &format!("{subscribe} -E")])?;
-        let publish =
-            format!("yes 'publish out/{round}' | head -n {MESSAGES} | mosquitto_pub -p {port} -q 1 -t in -l");
+        let energy = 1000 * (round + 1);
+        let readings = format!("yes 'reading: 0 Wh' | head -n {}; echo 'reading: {energy} Wh'", MESSAGES - 1);
+        let publish = format!("({readings}) | mosquitto_pub -p {port} -q 1 -t in -l");
         let (before, begun) = (node.cpu()?, Instant::now());
-        process::run("sh", &["-c", &format!("{publish} & {subscribe} -C {MESSAGES}")])?;
+        process::run("sh", &["-c", &format!("{publish} & {subscribe} -C 1")])?;
         measured.push((begun.elapsed() / MESSAGES, (node.cpu()? - before) / MESSAGES));
     }
     row(
