@@ -214,13 +214,9 @@ mod tests {
             compatibility(engines.get(EngineClass::AsyncHandler))
         );
     }
-}
-
-#[cfg(all(test, target_pointer_width = "64"))]
-mod tests {
-    use super::*;
 
     #[test]
+    #[cfg(target_pointer_width = "64")]
     fn a_pool_fits_the_bounded_memories_of_a_small_board() {
         let layout = Layout::plan(1 << 39, 256 << 20, 65_530);
         let mut config = config_with(EngineClass::Handler, Some(layout.reservation()));
