@@ -1,9 +1,11 @@
 //! A Release for many sites, with real agents. The decisions have their tests in `sampan-releases`.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 
 use crate::agents::{joining, node_ready};
-use crate::machine::first;
+use crate::machine::{Machine, first};
 use crate::releases::{App, Site, Vendor};
 
 /// Waits until a site's only pod runs a version; returns its variable `SITE`.
@@ -30,7 +32,7 @@ async fn patch(api: &Site, path: &str, metadata: Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sites_get_a_release_in_waves_with_their_variables_and_only_in_their_namespaces() {
-    let (vendor, server) = (Vendor::new(), first(&[]).await);
+    let (vendor, server) = (Vendor::new(), first(&["--node-monitor-grace-period=10m"]).await);
     let (api, data) = (Site(server.client().await), server.data_dir());
     let mut agents = ["a", "b"].map(|name| joining(name, &server));
     agents.iter_mut().for_each(|agent| agent.spawn());
@@ -87,5 +89,18 @@ async fn sites_get_a_release_in_waves_with_their_variables_and_only_in_their_nam
     patch(&api, "namespaces/site-b", json!({"annotations": {"pin.sampan.dev/shop": "1"}})).await;
     runs(&api, "a", "4").await;
     reaches(&api, "b", "version 1 is ready; the site is pinned").await;
-    agents.iter_mut().for_each(|agent| agent.stop());
+    dies_during_its_trial(&api, &vendor, &data, &mut agents[0]).await;
+    agents[1].stop();
+}
+
+/// The site `a` has not succeeded, although its pods still look ready.
+async fn dies_during_its_trial(api: &Site, vendor: &Vendor, data: &Path, agent: &mut Machine) {
+    reaches(api, "a", "version 4 is ready").await;
+    api.configure(json!({"minReady": "1h"})).await;
+    assert_eq!(vendor.apply(&vendor.make("5", App::Works), data, &[]), None);
+    runs(api, "a", "5").await;
+    reaches(api, "a", "must stay so").await;
+    agent.kill();
+    api.configure(json!({"minReady": "0s"})).await;
+    reaches(api, "a", "node a does not respond").await;
 }

@@ -417,7 +417,16 @@ impl<'a> Worker<'a> {
             min_ready = Duration::ZERO;
         }
         let sample = release.sample(targets, &next.exempt).await?;
-        Ok(self.observe_trial(next, sample, min_ready))
+        let restarts = sample.restarts.clone();
+        let report = self.observe_trial(next, sample, min_ready);
+        if release.site.is_none() || next.step != Step::Verifying || matches!(report, Report::Pending(_)) {
+            return Ok(report);
+        }
+        // The statuses of a node that has lost its link stay as they were for minutes, and waves go on by this verdict.
+        Ok(match Box::pin(release.find_silent_node()).await? {
+            None => report,
+            delay => self.observe_trial(next, Sample { delay, restarts, ..Sample::default() }, min_ready),
+        })
     }
 
     /// The verdict of the step's trial after another sample.
