@@ -567,3 +567,14 @@ async fn a_central_node_publishes_a_sites_service_only_while_it_is_shared_or_its
         assert_eq!(watch.next().await.unwrap()["object"]["spec"], *expected);
     }
 }
+
+#[tokio::test]
+async fn a_site_does_not_publish_the_shared_service_of_another() {
+    let (c, path) = (fleet().await, one(SERVICES, "site-b", "till-b"));
+    let internal = c.get(&path).await.expect(200)["spec"].clone();
+    c.patch(&path, "merge-patch", &json!({"spec": {"type": "LoadBalancer"}})).await.expect(200);
+    let site = node(&c, "a1");
+    let mut watch = follow(&site, SERVICES).await;
+    label(&c, &path, SHARED, json!("true")).await;
+    assert_eq!(watch.next().await.unwrap()["object"]["spec"], internal);
+}

@@ -98,7 +98,8 @@ impl SiteFilter {
             }
             Kind::Services => {
                 let is_needed = is_essential(namespace, name) || scope.has_fleet_service(namespace, name);
-                (scope.owns(namespace) || is_shared(object) || is_needed, false)
+                // A shared Service must not take the machines' ports from the site's own.
+                (scope.owns(namespace) || is_needed, is_shared(object))
             }
             Kind::Slices => {
                 let service = object.label(SERVICE_NAME).unwrap_or_default();
