@@ -1,7 +1,6 @@
 //! The CA certificates of a container. `wasi:http` gives a guest no way to name any, so they come from its
 //! `SSL_CERT_FILE` and `SSL_CERT_DIR`, from its service account for the API server, or else from the machine.
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
@@ -184,7 +183,7 @@ impl Sources {
     /// Reads a regular file of the container; `None` if there is none. Blocking.
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
         let (mount, rest) = inside::locate(&self.files, path)?;
-        inside::read(&File::open(&mount.host)?, &rest.to_string_lossy(), MAX_BYTES)
+        inside::read(&mount.open()?, &rest.to_string_lossy(), MAX_BYTES)
     }
 }
 
