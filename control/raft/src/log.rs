@@ -170,7 +170,7 @@ impl Log {
     /// Makes everything appended so far durable.
     pub async fn flush(&self) -> io::Result<()> {
         let (done, written) = oneshot::channel();
-        self.send(Job::Flush { done: Completion::Caller(done) });
+        self.send(Job::Flush { upto: to_wal(self.last()), done: Completion::Caller(done) });
         written.await.unwrap_or_else(|_| Err(ended()))
     }
 
@@ -264,11 +264,11 @@ struct Durability {
 }
 
 impl DurableLog for Durability {
-    fn make_durable(&self, _upto: LogId) -> Result<(), StorageError> {
+    fn make_durable(&self, upto: LogId) -> Result<(), StorageError> {
         let closed = || StorageError::Unavailable { why: "the Raft log was closed".into() };
         let log = self.log.upgrade().ok_or_else(closed)?;
         let (done, written) = std::sync::mpsc::channel();
-        log.send(Job::Flush { done: Completion::Thread(done) });
+        log.send(Job::Flush { upto, done: Completion::Thread(done) });
         match written.recv() {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) if no_space(&error) => Err(StorageError::NoSpace),

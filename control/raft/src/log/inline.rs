@@ -28,7 +28,7 @@ impl Inline {
     pub(super) fn take(&mut self, job: Job) -> Option<Duration> {
         match &job {
             // The task that waits for this blocks its thread.
-            Job::Flush { done: Completion::Thread(_) } | Job::Stop { flush: true } => {
+            Job::Flush { done: Completion::Thread(_), .. } | Job::Stop { flush: true } => {
                 self.waiting.push(job);
                 self.write_waiting();
                 None

@@ -56,8 +56,8 @@ pub(super) enum Job {
     Record { record: Record, done: Completion },
     /// Entries up to here are no longer needed.
     Purge { upto: LogId },
-    /// Write what was put off.
-    Flush { done: Completion },
+    /// Write what was put off. It fails unless the entries up to this one are durable afterwards.
+    Flush { upto: LogId, done: Completion },
     /// End.
     Stop { flush: bool },
 }
@@ -73,7 +73,7 @@ impl Job {
     /// Answers with an error, as the writer's thread has ended.
     pub(super) fn refuse(self) {
         match self {
-            Self::Append { done, .. } | Self::Record { done, .. } | Self::Flush { done } => {
+            Self::Append { done, .. } | Self::Record { done, .. } | Self::Flush { done, .. } => {
                 done.complete(Err(super::ended()));
             }
             Self::Purge { .. } | Self::Stop { .. } => {}
@@ -106,8 +106,8 @@ struct Batch {
     records: Vec<Record>,
     dones: Vec<Completion>,
     must_sync: bool,
-    /// Those who wait until all earlier entries are durable.
-    flushes: Vec<Completion>,
+    /// Those who wait until the entries up to one are durable.
+    flushes: Vec<(LogId, Completion)>,
     /// The entries that must not take effect unless they are written.
     durable: Vec<RaftLogId>,
     purge: Option<LogId>,
@@ -176,7 +176,9 @@ impl Writer {
             Ok(())
         };
         self.report_log_size(&shared);
-        complete_batch(Batch { flushes, ..Batch::default() }, &result);
+        for (upto, done) in flushes {
+            done.complete(copy(&result).and_then(|()| self.check_written(upto)));
+        }
         if let Err(error) = &result
             && !self.failed
             && self.is_read_only()
@@ -190,6 +192,13 @@ impl Writer {
             }
         }
         complete_batch(Batch { dones, then, ..Batch::default() }, &result)
+    }
+
+    /// Entries that were taken back count as appended, but they stay put off until the device has space for them.
+    fn check_written(&self, upto: LogId) -> io::Result<()> {
+        let is_needed =
+            |record: &Record| matches!(record, Record::Entry { id, .. } if id.index <= upto.index);
+        if self.put_off.iter().any(is_needed) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn is_read_only(&self) -> bool {
@@ -224,8 +233,8 @@ impl Writer {
                     batch.records.push(Record::Purge(upto));
                     batch.purge = batch.purge.max(Some(upto));
                 }
-                Job::Flush { done } => {
-                    batch.flushes.push(done);
+                Job::Flush { upto, done } => {
+                    batch.flushes.push((upto, done));
                     batch.must_sync |= !self.put_off.is_empty() || !batch.records.is_empty();
                 }
                 Job::Stop { flush } => {
@@ -379,12 +388,13 @@ fn size(record: &Record) -> usize {
     payload + Wal::RECORD_OVERHEAD
 }
 
+fn copy(result: &io::Result<()>) -> io::Result<()> {
+    result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string()))
+}
+
 fn complete_batch(batch: Batch, result: &io::Result<()>) -> WriterFlow {
-    for done in batch.flushes.into_iter().chain(batch.dones) {
-        done.complete(match result {
-            Ok(()) => Ok(()),
-            Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
-        });
+    for done in batch.flushes.into_iter().map(|(_, done)| done).chain(batch.dones) {
+        done.complete(copy(result));
     }
     batch.then.unwrap_or(WriterFlow::GoOn)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use sampan_raft::RaftStore;
 use sampan_store::{DiskFaults, DiskOp, DurableConfig, Op, StorageError, Urgency};
 
-use crate::support::{all, get, noise, open, put, small, try_put};
+use crate::support::{all, eventually, get, noise, open, put, settled, small, try_put};
 
 /// A device that is full for the log, for the tables, or now and then.
 #[derive(Default)]
@@ -87,6 +87,32 @@ async fn a_full_log_refuses_writes_and_takes_them_again_later() {
     let store = open(&config).await;
     let found: Vec<_> = all(&store).await.into_iter().map(|kv| kv.value).collect();
     assert_eq!(found, ["1", "1", "2"], "what was refused never comes back");
+}
+
+#[tokio::test]
+async fn the_tables_never_get_ahead_of_a_full_log() {
+    for (clean, has_space_again) in [(false, false), (true, false), (false, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let device = Arc::new(Device::default());
+        let config = config(dir.path(), &device);
+        let store = settled(&config).await;
+        put(&store, "/a", "1").await;
+        device.log_full.store(true, Ordering::SeqCst);
+        // The refused write leaves a blank entry, which is applied but not written.
+        try_put(&store, "/a", "refused").await.unwrap_err();
+        let checkpoint = store.checkpoint().await;
+        if has_space_again {
+            device.log_full.store(false, Ordering::SeqCst);
+            eventually("the checkpoint is written", || !store.stats().out_of_space).await;
+        }
+        if clean {
+            store.close().await.unwrap();
+        }
+        drop(store);
+        device.log_full.store(false, Ordering::SeqCst);
+        assert_eq!(get(&open(&config).await, "/a").await.unwrap().value, "1");
+        assert!(matches!(checkpoint, Err(StorageError::NoSpace)), "{checkpoint:?}");
+    }
 }
 
 #[tokio::test]
