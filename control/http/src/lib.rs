@@ -12,6 +12,7 @@ pub mod client;
 pub mod connect;
 pub mod download;
 pub mod fallback;
+mod head_timer;
 mod preface;
 pub mod proxy;
 pub mod server;

@@ -14,6 +14,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 
 use crate::buffers::Sizes;
+use crate::head_timer::HeadTimer;
 use crate::preface::RewindStream;
 use crate::{Body, BoxedStream, Executor};
 
@@ -62,7 +63,7 @@ impl Server {
     pub fn new(protocol: Protocol, head_timeout: Duration) -> Self {
         let (mut http1, mut http2) = (http1::Builder::new(), http2::Builder::new(Executor));
         let sizes = Sizes::of_this_machine();
-        http1.timer(TokioTimer::new()).header_read_timeout(head_timeout).max_buf_size(sizes.buffer());
+        http1.timer(HeadTimer::default()).header_read_timeout(head_timeout).max_buf_size(sizes.buffer());
         http2
             .timer(TokioTimer::new())
             .max_send_buf_size(sizes.buffer())

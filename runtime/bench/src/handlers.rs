@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Instant;
 
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::Api;
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use kube::api::{Api, PostParams};
 use serde_json::json;
 use tokio::process::Command;
 
@@ -19,8 +19,15 @@ use crate::{process, wrk};
 const HELLO: &[u8] = include_bytes!("../../../modules/dist/hello-http.wasm");
 const TEXT_HANDLER: &str = include_str!("../../wasm/tests/all/text/handler.wat");
 const SIXTEEN_WRITES: &str = "(call $zeros (local.get $in) (local.get $out) (i32.const 16))";
+const GREETING: &str = "Ahoy";
 /// How many requests a pod's instance serves if it is reused.
 const MAX_REUSE: usize = 1000;
+
+#[derive(Clone, Copy)]
+enum Volume {
+    Secret,
+    HostPath,
+}
 
 struct Case {
     what: &'static str,
@@ -28,8 +35,8 @@ struct Case {
     path: &'static str,
     /// How many requests an instance serves.
     uses: usize,
-    /// The directory that is mounted at `/etc/config`.
-    config: Option<&'static str>,
+    /// What the pod has at `/etc/config`. wasmtime gets a directory with the same file.
+    config: Option<Volume>,
     budget: &'static str,
 }
 
@@ -41,14 +48,21 @@ const REUSED: Case = Case {
     config: None,
     budget: "1.5",
 };
-const CASES: [Case; 5] = [
+const CASES: [Case; 6] = [
     REUSED,
     Case { what: "a new instance for each request", uses: 1, budget: "2", ..REUSED },
     Case { what: "a handler that looks for two files", path: "/", budget: "2.5", ..REUSED },
     Case {
-        what: "one that lists a directory and reads twice",
+        what: "one that lists a Secret and reads twice",
         path: "/",
-        config: Some("config"),
+        config: Some(Volume::Secret),
+        budget: "—",
+        ..REUSED
+    },
+    Case {
+        what: "the same with a directory on disk",
+        path: "/",
+        config: Some(Volume::HostPath),
         budget: "—",
         ..REUSED
     },
@@ -73,6 +87,12 @@ pub(crate) async fn run(
     let node = NodeProcess::ready(sampan, &work.join("data"), 20).await?;
     let pods: Api<Pod> = Api::default_namespaced(node.client().await?);
     prepare(sampan, work)?;
+    let mut config = Secret {
+        string_data: Some([("greeting".to_owned(), GREETING.to_owned())].into()),
+        ..Secret::default()
+    };
+    config.metadata.name = Some("config".to_owned());
+    Api::default_namespaced(node.client().await?).create(&PostParams::default(), &config).await?;
     for (number, case) in CASES.iter().enumerate() {
         let pod = case.start_pod(&pods, &format!("case-{number}"), work).await?;
         let address = process::free_address()?;
@@ -98,13 +118,15 @@ fn prepare(sampan: &Path, work: &Path) -> Result<(), BenchError> {
     }
     std::fs::create_dir_all(work.join("root/etc"))?;
     std::fs::create_dir(work.join("config"))?;
-    Ok(std::fs::write(work.join("config/greeting"), "Ahoy")?)
+    Ok(std::fs::write(work.join("config/greeting"), GREETING)?)
 }
 
 impl Case {
     async fn start_pod(&self, pods: &Api<Pod>, name: &str, work: &Path) -> Result<SocketAddr, BenchError> {
-        let volume =
-            self.config.map(|config| json!({"name": "config", "hostPath": {"path": work.join(config)}}));
+        let volume = self.config.map(|volume| match volume {
+            Volume::Secret => json!({"name": "config", "secret": {"secretName": "config"}}),
+            Volume::HostPath => json!({"name": "config", "hostPath": {"path": work.join("config")}}),
+        });
         let mount =
             self.config.map(|_| json!({"name": "config", "mountPath": "/etc/config", "readOnly": true}));
         let container = json!({"name": "c", "image": format!("bench/{}", self.module), "imagePullPolicy": "Never",
@@ -124,7 +146,7 @@ impl Case {
             .args(["--max-instance-reuse-count", &self.uses.to_string()])
             // wasmtime opens its directories for each instance, so it gets them only where the handler uses them.
             .args((self.path == "/").then(|| format!("--dir={}::/", work.join("root").display())))
-            .args(self.config.map(|config| format!("--dir={}::/etc/config", work.join(config).display())))
+            .args(self.config.map(|_| format!("--dir={}::/etc/config", work.join("config").display())))
             .arg(work.join(format!("{}.wasm", self.module)))
             .stderr(Stdio::null());
         command

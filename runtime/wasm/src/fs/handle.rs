@@ -57,7 +57,7 @@ pub(crate) struct Handle {
     pub(super) volume: Arc<Volume>,
     pub(super) kind: FileKind,
     is_local: bool,
-    quota: Option<(Arc<Quota>, FileId)>,
+    pub(super) quota: Option<(Arc<Quota>, FileId)>,
     /// Whether the file has `O_APPEND` now. Held during a write.
     appends: Mutex<bool>,
     /// Its registration with tokio, from the first wait on; `None` if that failed.
@@ -187,6 +187,10 @@ impl Handle {
                 result => result,
             }
             .map(|count| (count, 0));
+        }
+        if self.is_write_immediate(bytes.len()) {
+            crate::cpu::yield_if_due().await;
+            return self.write_once(position, &bytes);
         }
         loop {
             let bytes = bytes.clone();

@@ -123,6 +123,11 @@ impl Entry {
         self.failures == 0 && !self.summary.is_request
     }
 
+    /// Whether it is on the disk, and later messages of its topic wait for it.
+    pub(super) fn is_backlog(&self) -> bool {
+        self.is_stored() && self.is_ordered()
+    }
+
     /// Makes it due after a pause that is longer than the previous one.
     pub(super) fn pause(&mut self, now: Instant) {
         self.state = State::Due(now + equal_jitter(exponential(PAUSES.0, PAUSES.1, self.pauses)));

@@ -9,7 +9,7 @@ mod receipts;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -127,6 +127,9 @@ pub(super) struct Inbox {
     /// Whether a call waits for a packet that is behind further messages.
     pub must_read: bool,
     entries: BTreeMap<Key, Entry>,
+    /// The stored messages that wait behind a stored one of their topic in `entries`, by topic. No decision depends on
+    /// them, so a long backlog does not make each step slower.
+    parked: BTreeMap<(u64, Key), Entry>,
     last_key: u64,
     own: Receipts,
     adopted: Receipts,
@@ -146,6 +149,7 @@ impl Inbox {
             mode: Mode::Running,
             must_read: false,
             entries: BTreeMap::new(),
+            parked: BTreeMap::new(),
             last_key: 0,
             own: Receipts::default(),
             adopted: Receipts::default(),
@@ -182,7 +186,7 @@ impl Inbox {
 
     /// How many messages are on the disk.
     pub(super) fn stored_count(&self) -> usize {
-        self.entries.values().filter(|entry| entry.is_stored()).count()
+        self.entries.values().filter(|entry| entry.is_stored()).count() + self.parked.len()
     }
 
     fn receipts(&mut self, origin: Origin) -> &mut Receipts {
@@ -233,7 +237,26 @@ impl Inbox {
             Disposition::Ignore => Entry { failures: 0, ..Entry::held(summary, Some(body), now) },
             Disposition::Hold => Entry::held(summary, Some(body), now),
         };
-        self.entries.insert(key, entry);
+        self.insert_stored(key, entry);
+    }
+
+    fn insert_stored(&mut self, key: Key, entry: Entry) {
+        let topic = entry.summary.topic;
+        let is_backlog = |entry: &Entry| entry.summary.topic == topic && entry.is_backlog();
+        let is_waiting = is_backlog(&entry) && matches!(entry.state, State::Due(_));
+        if is_waiting && self.entries.range(..key).any(|(_, earlier)| is_backlog(earlier)) {
+            self.parked.insert((topic, key), entry);
+        } else {
+            self.entries.insert(key, entry);
+        }
+    }
+
+    /// Brings back the first parked message of a topic.
+    fn unpark(&mut self, topic: u64) {
+        let first = self.parked.range((topic, Key(0))..=(topic, Key(u64::MAX))).next().map(|(at, _)| *at);
+        if let Some(((_, key), entry)) = first.and_then(|at| self.parked.remove_entry(&at)) {
+            self.entries.insert(key, entry);
+        }
     }
 
     /// A connection has ended. Its messages are still handled, because the broker may have lost the session.
@@ -258,8 +281,8 @@ impl Inbox {
 
     /// Records that a message is on the disk.
     pub(super) fn set_file(&mut self, key: Key, file: FileId) {
-        match self.entries.get_mut(&key) {
-            Some(entry) => entry.body = Some(Body::Stored(file)),
+        match self.entries.remove(&key) {
+            Some(entry) => self.insert_stored(key, Entry { body: Some(Body::Stored(file)), ..entry }),
             None => self.queued.push_back(Action::Remove(file)),
         }
     }
@@ -279,7 +302,7 @@ impl Inbox {
     pub(super) fn finish(&mut self, key: Key, outcome: Outcome, now: Instant) {
         let Policy { max_attempts, has_dead_letters, .. } = self.policy;
         let Some(entry) = self.entries.get_mut(&key) else { return };
-        let (topic, was_stored) = (entry.summary.topic, entry.is_stored());
+        let (topic, was_stored, was_backlog) = (entry.summary.topic, entry.is_stored(), entry.is_backlog());
         let is_final = outcome == Outcome::Rejected || !entry.summary.is_durable;
         if outcome != Outcome::Handled && entry.failures > 0 {
             self.retry_at = Some(now + RETRY_SPACING);
@@ -302,6 +325,9 @@ impl Inbox {
                     entry.state = State::Due(now);
                 }
             }
+        }
+        if was_backlog && !self.entries.get(&key).is_some_and(Entry::is_backlog) {
+            self.unpark(topic);
         }
         // A topic with a backlog takes turns with the others.
         let is_next = |entry: &&mut Entry| was_stored && entry.summary.topic == topic && entry.is_ordered();
@@ -403,7 +429,7 @@ impl Inbox {
         }
         let may_retry =
             running().filter(|entry| entry.failures > 0).count() < self.policy.concurrency.div_ceil(2);
-        let mut topics = HashSet::new();
+        let mut topics = BTreeSet::new();
         let candidates = self.entries.iter().filter_map(|(key, entry)| {
             let is_first = !entry.is_ordered() || topics.insert(entry.summary.topic);
             let State::Due(due) = entry.state else { return None };
@@ -425,8 +451,8 @@ impl Inbox {
         let mut storable =
             self.entries.iter().filter_map(|(key, entry)| Some((*key, entry, entry.storable()?))).peekable();
         storable.peek()?;
-        let backlog = self.entries.values().filter(|entry| entry.is_stored() && entry.is_ordered());
-        let backlog: HashSet<_> = backlog.map(|entry| entry.summary.topic).collect();
+        let backlog = self.entries.values().filter(|entry| entry.is_backlog());
+        let backlog: BTreeSet<_> = backlog.map(|entry| entry.summary.topic).collect();
         let is_full = !self.has_room();
         let last_settled = self.own.keys().rev().find(|key| !self.entries.contains_key(key));
         let is_due = |key: Key, entry: &Entry| match self.mode {

@@ -205,3 +205,24 @@ fn a_pod_that_leaves_the_node_moves_its_failed_messages_to_the_dead_letter_topic
     assert_eq!(run.actions(), "move 1");
     assert_eq!(run.finish(1, Outcome::Failed) + &run.after(MINUTE), "");
 }
+
+#[test]
+fn a_long_backlog_is_parked_and_each_message_gets_its_first_attempt_in_order() {
+    let mut run = Run::new(POLICY, &[]);
+    for number in 1..=100 {
+        run.0.restore(FileId(number), Summary::of(&Message::new("a", "")), Disposition::Handle, run.1);
+    }
+    run.receive(Message::new("a", ""), Disposition::Handle);
+    assert_eq!(run.actions(), "call 1, store [101]");
+    assert_eq!(run.stored(&[101]), "ack 101");
+    assert_eq!(run.finish(1, Outcome::NoRoom), "");
+    assert_eq!((run.0.entries.len(), run.0.stored_count()), (1, 101));
+    assert_eq!(run.after(MINUTE), "call 1");
+    assert_eq!(run.finish(1, Outcome::Failed), "call 2");
+    assert_eq!(run.finish(2, Outcome::Rejected), "remove 2, discard a, call 3");
+    for key in 3..=100 {
+        assert_eq!(run.finish(key, Outcome::Handled), format!("remove {key}, call {}", key + 1));
+    }
+    assert_eq!(run.finish(101, Outcome::Handled), "remove 101");
+    assert_eq!((run.after(MINUTE).as_str(), run.0.stored_count()), ("call 1", 1));
+}
