@@ -63,7 +63,7 @@ impl Server {
     pub fn new(protocol: Protocol, head_timeout: Duration) -> Self {
         let (mut http1, mut http2) = (http1::Builder::new(), http2::Builder::new(Executor));
         let sizes = Sizes::of_this_machine();
-        http1.timer(HeadTimer::default()).header_read_timeout(head_timeout).max_buf_size(sizes.buffer());
+        http1.header_read_timeout(head_timeout).max_buf_size(sizes.buffer());
         http2
             .timer(TokioTimer::new())
             .max_send_buf_size(sizes.buffer())
@@ -95,7 +95,7 @@ impl Server {
     }
 
     fn serve_protocol<'a>(
-        self,
+        mut self,
         stream: BoxedStream,
         is_http2: bool,
         service: Service,
@@ -107,7 +107,8 @@ impl Server {
             let connection = self.http2.serve_connection(stream, service);
             finish(connection, closing, http2::Connection::graceful_shutdown)
         } else {
-            let connection = self.http1.serve_connection(stream, service).with_upgrades();
+            let connection =
+                self.http1.timer(HeadTimer::default()).serve_connection(stream, service).with_upgrades();
             finish(connection, closing, http1::UpgradeableConnection::graceful_shutdown)
         }
     }

@@ -253,6 +253,8 @@ impl Writer {
     fn write(&mut self, shared: &Shared, last_chance: bool) -> io::Result<()> {
         let committed = shared.memory.lock().committed;
         if committed > self.committed {
+            // An earlier attempt on a full device has left its mark.
+            self.put_off.retain(|record| !matches!(record, Record::Committed(_)));
             self.put_off.insert(0, Record::Committed(to_wal(committed)));
         }
         loop {
@@ -307,7 +309,8 @@ impl Writer {
     }
 
     /// Takes back the entries that a full device did not take. Not a membership: it has a meaning
-    /// beyond the caller that waits for it.
+    /// beyond the caller that waits for it. A vote stays put off, which is safe: the member serves in
+    /// that term only once a later entry is durable.
     fn take_back(&mut self, shared: &Shared) -> bool {
         let blank = match Command::Blank.to_bytes() {
             Ok(blank) => blank,
@@ -315,7 +318,10 @@ impl Writer {
         };
         let mut memory = shared.memory.lock();
         let entries = memory.read(&.., usize::MAX);
-        let by_id = |id: &LogId| entries.iter().find(|entry| to_wal(Some(entry.log_id)) == *id);
+        let by_id = |id: &LogId| {
+            let at = entries.partition_point(|entry| to_wal(Some(entry.log_id)).index < id.index);
+            entries.get(at).filter(|entry| to_wal(Some(entry.log_id)) == *id)
+        };
         let kept =
             |id: &LogId| by_id(id).is_none_or(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
         if self.put_off.iter().any(|record| matches!(record, Record::Entry { id, .. } if kept(id))) {

@@ -100,10 +100,10 @@ async fn the_tables_never_get_ahead_of_a_full_log() {
         device.log_full.store(true, Ordering::SeqCst);
         // The refused write leaves a blank entry, which is applied but not written.
         try_put(&store, "/a", "refused").await.unwrap_err();
-        let checkpoint = store.checkpoint().await;
+        let (before, checkpoint) = (store.stats().checkpoints, store.checkpoint().await);
         if has_space_again {
             device.log_full.store(false, Ordering::SeqCst);
-            eventually("the checkpoint is written", || !store.stats().out_of_space).await;
+            eventually("the checkpoint is written", || store.stats().checkpoints > before).await;
         }
         if clean {
             store.close().await.unwrap();

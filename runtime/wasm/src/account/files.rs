@@ -51,18 +51,26 @@ impl MemoryFiles {
         self.volumes.limit_bytes.unwrap_or(u64::MAX).min(self.node.headroom())
     }
 
+    /// The usage of the file systems, if it has changed so much that the volumes must be measured again.
+    fn changed_usage(&self, measured: &Measurement) -> Option<u64> {
+        let stats =
+            self.volumes.directories.iter().filter_map(|path| sampan_util::disk::DiskUsage::of(path).ok());
+        let usage: u64 = stats.map(|disk| disk.used + disk.inodes_used * INODE_BYTES).sum();
+        (usage.abs_diff(measured.file_system) >= REMEASURE_BYTES.max(measured.bytes / 64)).then_some(usage)
+    }
+
+    /// Whether [`Self::check`] would neither measure the volumes nor wait for their measurement.
+    pub(super) fn is_up_to_date(&self) -> bool {
+        self.measured.try_lock().is_some_and(|measured| self.changed_usage(&measured).is_none())
+    }
+
     /// Brings the node's account up to date.
     ///
     /// # Errors
     /// When the volumes have grown, and are full. A guest that only reads or removes files goes on.
     pub(super) fn check(&self) -> Result<(), OutOfMemory> {
         let mut measured = self.measured.lock();
-        let stats =
-            self.volumes.directories.iter().filter_map(|path| sampan_util::disk::DiskUsage::of(path).ok());
-        let file_system: u64 = stats.map(|disk| disk.used + disk.inodes_used * INODE_BYTES).sum();
-        if file_system.abs_diff(measured.file_system) < REMEASURE_BYTES.max(measured.bytes / 64) {
-            return Ok(());
-        }
+        let Some(file_system) = self.changed_usage(&measured) else { return Ok(()) };
         let unlinked = self.volumes.directories.iter().map(|directory| self.mounted.unlinked(directory));
         let unlinked: u64 = unlinked.map(|(bytes, files)| bytes + files * INODE_BYTES).sum();
         let bytes = size(self.volumes.directories.clone()) + unlinked;

@@ -314,6 +314,10 @@ impl crate::fs::Writer for Account {
         self.check_files().map_err(|_| rustix::io::Errno::NOSPC.into())
     }
 
+    fn is_memory_counted(&self) -> bool {
+        self.files.as_ref().is_none_or(|files| files.is_up_to_date())
+    }
+
     fn report_full(&self, VolumeLimit { claim, bytes }: &VolumeLimit) {
         let size = ByteSize(*bytes);
         self.event(

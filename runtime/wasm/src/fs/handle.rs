@@ -189,8 +189,12 @@ impl Handle {
             .map(|count| (count, 0));
         }
         if self.is_write_immediate(bytes.len()) {
+            let written = self.write_uncounted(position, &bytes)?;
+            if !self.volume.is_memory_counted() {
+                self.run(|file| file.volume.wrote()).await?;
+            }
             crate::cpu::yield_if_due().await;
-            return self.write_once(position, &bytes);
+            return Ok(written);
         }
         loop {
             let bytes = bytes.clone();

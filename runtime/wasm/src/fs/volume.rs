@@ -26,6 +26,9 @@ pub(crate) trait Writer: Send + Sync {
     /// When the container must not go on.
     fn wrote_to_memory(&self) -> io::Result<()>;
 
+    /// Whether [`Self::wrote_to_memory`] has nothing to do now. Does not block.
+    fn is_memory_counted(&self) -> bool;
+
     /// Called when a write was refused.
     fn report_full(&self, limit: &VolumeLimit);
 }
@@ -160,6 +163,11 @@ impl Volume {
         if self.is_in_memory { self.writer.wrote_to_memory() } else { Ok(()) }
     }
 
+    /// Whether [`Self::wrote`] has nothing to do now. Does not block.
+    pub(super) fn is_memory_counted(&self) -> bool {
+        self.writer.is_memory_counted()
+    }
+
     /// The error for a write that does not fit; that is reported.
     pub(super) fn no_space(&self, quota: &Quota) -> io::Error {
         let mut reported_at = self.reported_at.lock();
@@ -179,6 +187,10 @@ impl Volumes {
         impl Writer for NoopWriter {
             fn wrote_to_memory(&self) -> io::Result<()> {
                 Ok(())
+            }
+
+            fn is_memory_counted(&self) -> bool {
+                true
             }
 
             fn report_full(&self, _: &VolumeLimit) {}

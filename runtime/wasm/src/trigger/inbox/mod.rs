@@ -127,8 +127,8 @@ pub(super) struct Inbox {
     /// Whether a call waits for a packet that is behind further messages.
     pub must_read: bool,
     entries: BTreeMap<Key, Entry>,
-    /// The stored messages that wait behind a stored one of their topic in `entries`, by topic. No decision depends on
-    /// them, so a long backlog does not make each step slower.
+    /// The stored messages that wait behind a stored one of their topic in `entries`, by topic. No decision looks at
+    /// them, so a long backlog does not make each step slower. For acknowledgements they count as handled.
     parked: BTreeMap<(u64, Key), Entry>,
     last_key: u64,
     own: Receipts,

@@ -226,3 +226,17 @@ fn a_long_backlog_is_parked_and_each_message_gets_its_first_attempt_in_order() {
     assert_eq!(run.finish(101, Outcome::Handled), "remove 101");
     assert_eq!((run.after(MINUTE).as_str(), run.0.stored_count()), ("call 1", 1));
 }
+
+#[test]
+fn parked_messages_keep_their_order_around_one_in_memory_and_beside_another_topic() {
+    let mut run = Run::new(POLICY, &["a", "b"]);
+    run.receive(Message { qos: Qos::AtMostOnce, ..Message::new("a", "") }, Disposition::Handle);
+    ["a", "b"].into_iter().for_each(|topic| run.receive(Message::new(topic, ""), Disposition::Handle));
+    assert_eq!(run.after(STORE_AFTER), "call 1, call 2, store [1, 2, 4, 5]");
+    assert_eq!(run.stored(&[1, 2, 4, 5]), "ack 1, ack 2, ack 4, ack 5");
+    assert_eq!(run.0.parked.len(), 2);
+    assert_eq!(run.finish(1, Outcome::Handled), "remove 1, call 3");
+    run.0.mode = Mode::Moving;
+    assert_eq!(run.finish(2, Outcome::Handled), "remove 2, call 5");
+    assert_eq!(run.finish(3, Outcome::Handled), "call 4");
+}
