@@ -33,6 +33,8 @@ const STORE_AFTER: Duration = Duration::from_secs(2);
 const BLOCKED_AFTER: Duration = Duration::from_secs(10);
 /// A message of QoS 0 that has waited so long in a full inbox makes room.
 const STALE_AFTER: Duration = Duration::from_secs(30);
+/// How long skipped messages wait for the inbox to handle those that it has.
+const MAX_CATCH_UP: Duration = Duration::from_secs(30);
 /// The pause of all repeated attempts after one of them has failed, so that many bad messages take little CPU time.
 const RETRY_SPACING: Duration = Duration::from_millis(100);
 
@@ -167,6 +169,14 @@ impl Inbox {
         let (count, bytes) =
             in_memory.fold((0, 0), |(count, bytes), entry| (count + 1, bytes + entry.summary.bytes));
         count.max(self.own.len() + self.adopted.len()) < CAPACITY && bytes < self.policy.max_bytes
+    }
+
+    /// Whether the broker should now send the messages again that were skipped, and are `due` for that. It sends all of
+    /// them each time, so room for one more is not enough.
+    pub(super) fn wants_redelivery(&self, due: Instant, now: Instant) -> bool {
+        let is_untried =
+            |entry: &Entry| entry.summary.is_durable && entry.failures == 0 && entry.state != State::Held;
+        due <= now && (due + MAX_CATCH_UP <= now || !self.entries.values().any(is_untried)) && self.has_room()
     }
 
     /// Whether messages are being written, which will make room.

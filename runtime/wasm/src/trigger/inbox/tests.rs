@@ -240,3 +240,16 @@ fn parked_messages_keep_their_order_around_one_in_memory_and_beside_another_topi
     assert_eq!(run.finish(2, Outcome::Handled), "remove 2, call 5");
     assert_eq!(run.finish(3, Outcome::Handled), "call 4");
 }
+
+#[test]
+fn skipped_messages_are_fetched_after_the_others_have_had_an_attempt_or_their_time() {
+    let mut run = Run::new(POLICY, &["a", "a"]);
+    run.receive(Message { qos: Qos::AtMostOnce, ..Message::new("b", "") }, Disposition::Handle);
+    run.actions();
+    run.finish(1, Outcome::Handled);
+    assert!(!run.0.wants_redelivery(run.1, run.1));
+    assert!(run.0.wants_redelivery(run.1, run.1 + MAX_CATCH_UP));
+    run.finish(2, Outcome::Failed);
+    assert!(run.0.wants_redelivery(run.1, run.1));
+    assert!(!run.0.wants_redelivery(run.1 + MINUTE, run.1));
+}

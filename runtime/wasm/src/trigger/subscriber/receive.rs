@@ -63,11 +63,10 @@ impl Subscriber {
         }
     }
 
-    /// Opens a new connection if messages were skipped, and there is room for them now.
+    /// Opens a new connection if messages were skipped, and the inbox is ready for them.
     pub(super) fn fetch_skipped(&mut self, origin: Origin, now: Instant) {
-        let is_due =
-            self.channel(origin).and_then(|channel| channel.redeliver_at).is_some_and(|at| at <= now);
-        if is_due && self.inbox.has_room() {
+        let due = self.channel(origin).and_then(|channel| channel.redeliver_at);
+        if due.is_some_and(|due| self.inbox.wants_redelivery(due, now)) {
             self.channel(origin).into_iter().for_each(|channel| channel.renew());
             self.inbox.disconnected(origin);
             if origin == Origin::Own {

@@ -236,20 +236,17 @@ async fn a_handler_gets_its_acknowledgement_behind_more_messages_than_the_node_c
     }
     peer.send(&Packet::new(kind::PUBACK, &own.to_be_bytes())).await;
     site.logs(&id, "handled in/a publish", 1).await;
-    // It has skipped the last one, and asks for it by a new connection.
+    // It has skipped the last one, and asks for it by a new connection once it has handled the others.
     let mut acknowledged = Vec::new();
     while let Some(packet) = peer.next().await.filter(|packet| packet.kind == kind::PUBACK) {
         acknowledged.push(packet.acknowledgement(Version::V311).unwrap().0);
     }
-    assert!([1, 2, 3].starts_with(&acknowledged), "{acknowledged:?}");
+    assert_eq!(acknowledged, [1, 2, 3]);
     drop(peer);
     let mut peer = Peer::accept(&listener, Version::V311, &[1, 0]).await;
-    let rest = u16::try_from(acknowledged.len()).unwrap() + 1..=4;
-    for id in rest.clone() {
-        let mut packet = Packet::publish(Version::V311, &Message::new("in/a", &*large), id).unwrap();
-        packet.flags |= DUPLICATE;
-        peer.send(&packet).await;
-    }
-    peer.acknowledged(rest).await;
+    let mut packet = Packet::publish(Version::V311, &Message::new("in/a", &*large), 4).unwrap();
+    packet.flags |= DUPLICATE;
+    peer.send(&packet).await;
+    peer.acknowledged(4..=4).await;
     site.logs(&id, "handled in/a x", 3).await;
 }
