@@ -35,6 +35,8 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(10);
 const STALE_AFTER: Duration = Duration::from_secs(30);
 /// How long skipped messages wait for the inbox to handle those that it has.
 const MAX_CATCH_UP: Duration = Duration::from_secs(30);
+/// The same for a pod that stops, which waits only a few seconds for its broker.
+const MAX_FINAL_CATCH_UP: Duration = Duration::from_secs(2);
 /// The pause of all repeated attempts after one of them has failed, so that many bad messages take little CPU time.
 const RETRY_SPACING: Duration = Duration::from_millis(100);
 
@@ -165,10 +167,14 @@ impl Inbox {
 
     /// Whether it takes another message.
     pub(super) fn has_room(&self) -> bool {
+        self.holds_less_than(CAPACITY, self.policy.max_bytes)
+    }
+
+    fn holds_less_than(&self, max_count: usize, max_bytes: usize) -> bool {
         let in_memory = self.entries.values().filter(|entry| matches!(entry.body, Some(Body::Memory(_))));
         let (count, bytes) =
             in_memory.fold((0, 0), |(count, bytes), entry| (count + 1, bytes + entry.summary.bytes));
-        count.max(self.own.len() + self.adopted.len()) < CAPACITY && bytes < self.policy.max_bytes
+        count.max(self.own.len() + self.adopted.len()) < max_count && bytes < max_bytes
     }
 
     /// Whether the broker should now send the messages again that were skipped, and are `due` for that. It sends all of
@@ -176,7 +182,17 @@ impl Inbox {
     pub(super) fn wants_redelivery(&self, due: Instant, now: Instant) -> bool {
         let is_untried =
             |entry: &Entry| entry.summary.is_durable && entry.failures == 0 && entry.state != State::Held;
-        due <= now && (due + MAX_CATCH_UP <= now || !self.entries.values().any(is_untried)) && self.has_room()
+        if self.catch_up_deadline(due) <= now {
+            return self.has_room();
+        }
+        due <= now
+            && !self.entries.values().any(is_untried)
+            && self.holds_less_than(CAPACITY / 2, self.policy.max_bytes / 2)
+    }
+
+    /// From when on any room is enough for that.
+    pub(super) fn catch_up_deadline(&self, due: Instant) -> Instant {
+        due + if self.mode == Mode::Running { MAX_CATCH_UP } else { MAX_FINAL_CATCH_UP }
     }
 
     /// Whether messages are being written, which will make room.

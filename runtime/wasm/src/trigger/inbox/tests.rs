@@ -252,4 +252,11 @@ fn skipped_messages_are_fetched_after_the_others_have_had_an_attempt_or_their_ti
     run.finish(2, Outcome::Failed);
     assert!(run.0.wants_redelivery(run.1, run.1));
     assert!(!run.0.wants_redelivery(run.1 + MINUTE, run.1));
+
+    run.receive(Message::new("a", "x".repeat(POLICY.max_bytes / 2)), Disposition::Handle);
+    run.actions();
+    run.finish(4, Outcome::Failed);
+    assert!(!run.0.wants_redelivery(run.1, run.1 + MAX_FINAL_CATCH_UP), "it is half full");
+    run.0.mode = Mode::Leaving;
+    assert!(run.0.wants_redelivery(run.1, run.1 + MAX_FINAL_CATCH_UP));
 }

@@ -144,7 +144,11 @@ impl Subscriber {
         let overdue = self.outbound.deadline().filter(|_| self.own.is_open());
         let adoption = self.adoption.next_time(now).filter(|_| self.stop.is_none());
         let patience = self.stop.as_ref().and_then(Stop::deadline).filter(|at| *at > now);
-        [self.inbox.next_time(now), own, overdue, adoption, patience].into_iter().flatten().min()
+        let channels = std::iter::once(&self.own).chain(&self.adoption.channel);
+        let skipped =
+            channels.filter_map(|channel| Some(self.inbox.catch_up_deadline(channel.redeliver_at?)));
+        let catch_up = skipped.filter(|at| *at > now).min();
+        [self.inbox.next_time(now), own, overdue, adoption, patience, catch_up].into_iter().flatten().min()
     }
 
     fn channel(&mut self, origin: Origin) -> Option<&mut Channel> {
