@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Instant;
 
-use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::api::{Api, PostParams};
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::Api;
 use serde_json::json;
 use tokio::process::Command;
 
@@ -19,15 +19,8 @@ use crate::{process, wrk};
 const HELLO: &[u8] = include_bytes!("../../../modules/dist/hello-http.wasm");
 const TEXT_HANDLER: &str = include_str!("../../wasm/tests/all/text/handler.wat");
 const SIXTEEN_WRITES: &str = "(call $zeros (local.get $in) (local.get $out) (i32.const 16))";
-const GREETING: &str = "Ahoy";
 /// How many requests a pod's instance serves if it is reused.
 const MAX_REUSE: usize = 1000;
-
-#[derive(Clone, Copy)]
-enum Volume {
-    Secret,
-    HostPath,
-}
 
 struct Case {
     what: &'static str,
@@ -35,8 +28,8 @@ struct Case {
     path: &'static str,
     /// How many requests an instance serves.
     uses: usize,
-    /// What the pod has at `/etc/config`. wasmtime gets a directory with the same file.
-    config: Option<Volume>,
+    /// The directory that is mounted at `/etc/config`.
+    config: Option<&'static str>,
     budget: &'static str,
 }
 
@@ -48,21 +41,14 @@ const REUSED: Case = Case {
     config: None,
     budget: "1.5",
 };
-const CASES: [Case; 6] = [
+const CASES: [Case; 5] = [
     REUSED,
     Case { what: "a new instance for each request", uses: 1, budget: "2", ..REUSED },
     Case { what: "a handler that looks for two files", path: "/", budget: "2.5", ..REUSED },
     Case {
-        what: "one that lists a Secret and reads twice",
+        what: "one that lists a directory and reads twice",
         path: "/",
-        config: Some(Volume::Secret),
-        budget: "—",
-        ..REUSED
-    },
-    Case {
-        what: "the same with a directory on disk",
-        path: "/",
-        config: Some(Volume::HostPath),
+        config: Some("config"),
         budget: "—",
         ..REUSED
     },
@@ -87,12 +73,6 @@ pub(crate) async fn run(
     let node = NodeProcess::ready(sampan, &work.join("data"), 20).await?;
     let pods: Api<Pod> = Api::default_namespaced(node.client().await?);
     prepare(sampan, work)?;
-    let mut config = Secret {
-        string_data: Some([("greeting".to_owned(), GREETING.to_owned())].into()),
-        ..Secret::default()
-    };
-    config.metadata.name = Some("config".to_owned());
-    Api::default_namespaced(node.client().await?).create(&PostParams::default(), &config).await?;
     for (number, case) in CASES.iter().enumerate() {
         let pod = case.start_pod(&pods, &format!("case-{number}"), work).await?;
         let address = process::free_address()?;
@@ -118,15 +98,13 @@ fn prepare(sampan: &Path, work: &Path) -> Result<(), BenchError> {
     }
     std::fs::create_dir_all(work.join("root/etc"))?;
     std::fs::create_dir(work.join("config"))?;
-    Ok(std::fs::write(work.join("config/greeting"), GREETING)?)
+    Ok(std::fs::write(work.join("config/greeting"), "Ahoy")?)
 }
 
 impl Case {
     async fn start_pod(&self, pods: &Api<Pod>, name: &str, work: &Path) -> Result<SocketAddr, BenchError> {
-        let volume = self.config.map(|volume| match volume {
-            Volume::Secret => json!({"name": "config", "secret": {"secretName": "config"}}),
-            Volume::HostPath => json!({"name": "config", "hostPath": {"path": work.join("config")}}),
-        });
+        let volume =
+            self.config.map(|config| json!({"name": "config", "hostPath": {"path": work.join(config)}}));
         let mount =
             self.config.map(|_| json!({"name": "config", "mountPath": "/etc/config", "readOnly": true}));
         let container = json!({"name": "c", "image": format!("bench/{}", self.module), "imagePullPolicy": "Never",
@@ -146,7 +124,7 @@ impl Case {
             .args(["--max-instance-reuse-count", &self.uses.to_string()])
             // wasmtime opens its directories for each instance, so it gets them only where the handler uses them.
             .args((self.path == "/").then(|| format!("--dir={}::/", work.join("root").display())))
-            .args(self.config.map(|_| format!("--dir={}::/etc/config", work.join("config").display())))
+            .args(self.config.map(|config| format!("--dir={}::/etc/config", work.join(config).display())))
             .arg(work.join(format!("{}.wasm", self.module)))
             .stderr(Stdio::null());
         command

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use cap_primitives::fs::{DirEntry, FollowSymlinks};
+use cap_primitives::fs::FollowSymlinks;
 use rustix::fs::FileType;
 
 use super::handle::{FileKind, Handle, read_into_vec};
@@ -13,8 +13,6 @@ use crate::system::{self, Medium};
 
 /// The most bytes that are read or written on a guest's thread, which other guests wait for.
 const MAX_BYTES: usize = 256 << 10;
-/// The most entries of a directory that is listed there. With more, checking them takes longer than waking a thread.
-const MAX_LISTED: usize = 16;
 
 impl Handle {
     /// Whether an entry of this directory can be examined, and opened for reading, without blocking.
@@ -32,27 +30,9 @@ impl Handle {
         }
     }
 
-    /// Whether this directory can be listed, and its entries examined, without blocking. The kernel does not tell whether it
-    /// has cached the listing of one on a disk.
-    pub(super) fn is_listing_cached(&self) -> bool {
-        if !self.is_in_memory() || self.kind != FileKind::Directory {
-            return false;
-        }
-        let Ok(entries) = cap_primitives::fs::read_base_dir(self) else { return false };
-        let entries: Vec<_> = entries.take(MAX_LISTED + 1).collect();
-        // An entry may be the mount point of a file system that hangs.
-        let is_cached =
-            |entry: io::Result<DirEntry>| self.is_cached(entry?.file_name().as_ref(), FollowSymlinks::No);
-        entries.len() <= MAX_LISTED && entries.into_iter().all(|entry| is_cached(entry).unwrap_or(false))
-    }
-
     /// Whether so many bytes can be written without blocking. A quota may have to wait for its volume's measurement.
     pub(super) fn is_write_immediate(&self, bytes: usize) -> bool {
-        self.is_in_memory() && self.quota.is_none() && bytes <= MAX_BYTES
-    }
-
-    fn is_in_memory(&self) -> bool {
-        self.is_local() && self.volume.is_in_memory
+        self.is_local() && self.volume.is_in_memory && self.quota.is_none() && bytes <= MAX_BYTES
     }
 
     /// Reads `most` bytes, or to the end of the file; `None` if that could block.
@@ -108,21 +88,6 @@ mod tests {
         assert_eq!(new.write(Position::End, "more".into()).now_or_never().unwrap().unwrap(), (4, 4));
         assert!(new.write(Position::End, vec![0; MAX_BYTES + 1].into()).now_or_never().is_none());
         assert_eq!(std::fs::read(directory.path().join("new")).unwrap(), b"more");
-    }
-
-    #[test]
-    fn only_a_short_directory_in_memory_without_special_entries_is_listed_in_place() {
-        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
-        let (root, path) =
-            (mount(directory.path()), |number: usize| directory.path().join(number.to_string()));
-        (0..MAX_LISTED).for_each(|number| std::os::unix::fs::symlink("..data/key", path(number)).unwrap());
-        assert!(root.is_listing_cached());
-        std::fs::write(path(MAX_LISTED), "").unwrap();
-        assert!(!root.is_listing_cached());
-        (0..2).for_each(|number| std::fs::remove_file(path(number)).unwrap());
-        rustix::fs::mknodat(CWD, path(0), FileType::Fifo, Mode::RUSR, 0).unwrap();
-        assert!(!root.is_listing_cached());
-        assert!(!mount("/proc/sys".as_ref()).is_listing_cached());
     }
 
     #[test]

@@ -30,8 +30,6 @@ pub(super) enum Access<'a> {
     Metadata,
     /// The metadata of an entry of the directory.
     MetadataAt(&'a str, FollowSymlinks),
-    /// The entries of the directory, with their metadata.
-    Listing,
     /// Anything else.
     Other,
 }
@@ -41,7 +39,6 @@ impl Access<'_> {
         let is_cached = match self {
             Self::Metadata => handle.is_local(),
             Self::MetadataAt(path, links) => handle.is_cached(path.as_ref(), links).unwrap_or(true),
-            Self::Listing => handle.is_listing_cached(),
             Self::Other => false,
         };
         if is_cached { Thread::Guest } else { Thread::Files }

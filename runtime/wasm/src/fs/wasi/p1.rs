@@ -390,7 +390,7 @@ pub(crate) fn add_to_core_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Re
     delegate!(linker, fd_filestat_get(result: i32), |call, fd| call.allow_in_place(fd, Access::Metadata));
     delegate!(linker, fd_filestat_set_times(accessed: i64, modified: i64, flags: i32));
     delegate!(linker, fd_seek(offset: i64, whence: i32, result: i32), |call, fd| call.allow_in_place(fd, Access::Metadata));
-    delegate!(linker, fd_readdir(buffer: i32, size: i32, cookie: i64, result: i32), |call, fd| call.allow_in_place(fd, Access::Listing));
+    delegate!(linker, fd_readdir(buffer: i32, size: i32, cookie: i64, result: i32));
     delegate!(linker, path_filestat_get(lookup: i32, path: i32, length: i32, result: i32), |call, fd| {
         let links = FollowSymlinks::follow(lookup.cast_unsigned() & Lookupflags::SYMLINK_FOLLOW.bits() != 0);
         call.string(path, length).ok().and_then(|path| call.allow_in_place(fd, Access::MetadataAt(&path, links)))

@@ -48,7 +48,7 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
     define_changes(instance)?;
     define_others(instance)?;
     define_data(instance)?;
-    delegate!(instance, read_directory(), super::Access::Listing);
+    delegate!(instance, read_directory(), super::Access::Other);
     instance.func_wrap_async(
         &method("is-same-object"),
         |mut store: Store<'_>, (this, other): (Receiver, Receiver)| {

@@ -189,16 +189,13 @@ fn entries(directory: Arc<Handle>) -> BoxStream<'static, Result<DirectoryEntry, 
     type Batch = VecDeque<Result<DirectoryEntry, ErrorCode>>;
     let next = |(directory, mut listing, mut batch): (Arc<Handle>, Option<ReadDir>, Batch)| async move {
         if batch.is_empty() {
-            crate::cpu::yield_if_due().await;
-            let read = |directory: &Handle| {
+            let read = directory.run(|directory| {
                 directory.check_directory()?;
                 let mut listing = listing.map_or_else(|| cap_primitives::fs::read_base_dir(directory), Ok)?;
                 let batch: Batch = listing.by_ref().take(ENTRIES_PER_READ).map(describe).collect();
                 Ok((Some(listing), batch))
-            };
-            let read =
-                if directory.is_listing_cached() { read(&directory) } else { directory.run(read).await };
-            (listing, batch) = read.map_err(code)?;
+            });
+            (listing, batch) = read.await.map_err(code)?;
         }
         Ok::<_, ErrorCode>(batch.pop_front().transpose()?.map(|entry| (entry, (directory, listing, batch))))
     };
