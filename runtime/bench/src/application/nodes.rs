@@ -153,31 +153,41 @@ pub(crate) async fn wait_nodes(client: &Client, wanted: usize) -> Result<(), Ben
     Err(BenchError::Failed(format!("{wanted} nodes did not become ready")))
 }
 
-/// Sends requests from a machine until one succeeds. Runs on a thread that enters the machine's namespace.
+/// Sends requests from a machine until one succeeds.
 pub(crate) fn first_answer_on(namespace: &str, address: SocketAddr) -> Result<Instant, BenchError> {
+    first_answer_of_host(namespace, address, "bench")
+}
+
+/// The same with this `Host` header. Runs on a thread that enters the machine's namespace.
+pub(crate) fn first_answer_of_host(
+    namespace: &str,
+    address: SocketAddr,
+    host: &str,
+) -> Result<Instant, BenchError> {
     use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
     let namespace = File::open(format!("/run/netns/{namespace}"))?;
+    let request = format!("GET /healthz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     let ask = move || {
         let network = Some(LinkNameSpaceType::Network);
         move_into_link_name_space(std::os::fd::AsFd::as_fd(&namespace), network)
             .map_err(std::io::Error::from)?;
         let begin = Instant::now();
         while begin.elapsed() < ROLLOUT_TIMEOUT {
-            if probe_server(address).is_ok_and(|answered| answered) {
+            if probe_server(address, &request).is_ok_and(|answered| answered) {
                 return Ok(Instant::now());
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        Err(BenchError::Failed(format!("no response from {address}")))
+        Err(BenchError::Failed(format!("no response with status 200 from {address}")))
     };
     // A thread of its own, because it cannot leave the namespace.
     std::thread::spawn(ask).join().map_err(|_| BenchError::Failed("a client failed".to_owned()))?
 }
 
-fn probe_server(address: SocketAddr) -> std::io::Result<bool> {
+fn probe_server(address: SocketAddr, request: &str) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-    stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
+    stream.write_all(request.as_bytes())?;
     let mut head = [0; 12];
     stream.read_exact(&mut head)?;
     Ok(&head == b"HTTP/1.1 200")

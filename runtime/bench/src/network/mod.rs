@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::application::nodes::first_answer_on;
+use crate::application::nodes::{first_answer_of_host, first_answer_on};
 use crate::node::BenchError;
 use crate::report::{median, row};
 use site::{Pod, Site, failed, inside};
@@ -44,7 +44,7 @@ async fn ingress(site: &Site, load: Load) -> Result<(), BenchError> {
         site.service(name, pod, Some("server")).await?;
         let backend = json!({"service": {"name": name, "port": {"number": 80}}});
         let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
-        let spec = json!({"defaultBackend": backend, "rules": [{"host": name, "http": {"paths": paths}}]});
+        let spec = json!({"rules": [{"host": name, "http": {"paths": paths}}]});
         site.create(
             "apis/networking.k8s.io/v1",
             "ingresses",
@@ -71,7 +71,7 @@ async fn ingress(site: &Site, load: Load) -> Result<(), BenchError> {
         let _nginx = site.nginx(here, &config)?;
         let both = [81, 80].map(|port| SocketAddr::new(address, port));
         let what = format!("ingress to a {kind} pod / nginx, requests per second");
-        load.compare(&what, "0.8", both, |to| load.requests(here, to, &format!("Host: {name}")))?;
+        load.compare(&what, "0.8", both, |to| load.requests(here, to, name, &[]))?;
     }
     Ok(())
 }
@@ -88,13 +88,13 @@ async fn proxy(site: &Site, Pod(client): &Pod, load: Load) -> Result<(), BenchEr
         let web = site.service(name, (BACKEND, HTTP).into(), node).await?;
         let what = |unit: &str| format!("service ({name}) / nftables DNAT, {unit}");
         load.compare(&what("requests per second"), "0.7", [peer(HTTP), web], |to| {
-            load.requests(client, to, "Host: web")
+            load.requests(client, to, name, &[])
         })?;
         load.compare(&what("Mbit/s"), "0.7", [peer(IPERF), bulk], |to| load.megabits(client, to))?;
         load.compare(&what("connections per second, none failed"), "10,000", [peer(HTTP), web], |to| {
             // The kernel tracks closed connections for two minutes, and those of an earlier round would collide.
             let client = site.pod(0, unused.replace(unused.get().saturating_add(1)))?;
-            load.requests(&client.0, to, "Connection: close")
+            load.requests(&client.0, to, name, &["-H", "Connection: close"])
         })?;
     }
     Ok(())
@@ -167,13 +167,20 @@ impl Load {
         Ok(())
     }
 
-    /// Requests per second on 16 connections. A failed request is an error.
-    fn requests(self, namespace: &str, to: SocketAddr, header: &str) -> Result<f64, BenchError> {
-        first_answer_on(namespace, to)?;
+    /// Requests per second on 16 connections, with further options of wrk. A failed request is an error.
+    fn requests(
+        self,
+        namespace: &str,
+        to: SocketAddr,
+        host: &str,
+        options: &[&str],
+    ) -> Result<f64, BenchError> {
+        first_answer_of_host(namespace, to, host)?;
+        let (header, url) = (format!("Host: {host}"), format!("http://{to}/healthz"));
         crate::wrk::rate(
             &["ip", "netns", "exec", namespace],
             self.seconds,
-            &["-H", header, &format!("http://{to}/healthz")],
+            &[options, &["-H", &header, &url]].concat(),
         )
     }
 
