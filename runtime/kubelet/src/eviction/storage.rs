@@ -2,12 +2,12 @@
 //!
 //! Logs, containers' writable files and emptyDir volumes count, with deleted files that are still open. Only pods with a limit are measured regularly.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 use sampan_api::quantity::Quantity;
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +31,8 @@ pub(crate) struct PodDiskUsage {
     pub(crate) volumes: BTreeMap<String, DiskUsage>,
     /// emptyDir volumes in memory.
     pub(crate) in_memory: BTreeMap<String, DiskUsage>,
+    /// Those among them that are a tmpfs of their size. A full one measures more, since directories and empty files count too.
+    size_enforced: BTreeSet<String>,
 }
 
 impl PodDiskUsage {
@@ -66,12 +68,12 @@ pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> PodDiskUsage {
         }
     }
     let volumes = spec::spec(&pod).and_then(|spec| spec.volumes.clone()).unwrap_or_default();
-    let volumes: Vec<(String, bool, PathBuf)> = volumes
+    let volumes: Vec<(String, EmptyDirVolumeSource, PathBuf)> = volumes
         .iter()
         .filter_map(|volume| {
             let source = volume.empty_dir.as_ref()?;
             let path = mounted.get(&volume.name)?.path.clone();
-            Some((volume.name.clone(), empty_dir::in_memory(source), path))
+            Some((volume.name.clone(), source.clone(), path))
         })
         .collect();
     let walk = move || {
@@ -85,8 +87,12 @@ pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> PodDiskUsage {
                 .chain(measured.remove(&name));
             pod_usage.containers.insert(name, files.chain([log]).sum());
         }
-        for (name, in_memory, path) in volumes {
-            let of = if in_memory { &mut pod_usage.in_memory } else { &mut pod_usage.volumes };
+        for (name, source, path) in volumes {
+            if empty_dir::is_size_enforced(&source, &path) {
+                pod_usage.size_enforced.insert(name.clone());
+            }
+            let of =
+                if empty_dir::in_memory(&source) { &mut pod_usage.in_memory } else { &mut pod_usage.volumes };
             of.insert(name, usage::with_unlinked(&path, &*runtime));
         }
         pod_usage
@@ -121,7 +127,9 @@ fn is_limited(pod: &Pod) -> bool {
 fn exceeded(pod: &Pod, pod_usage: &PodDiskUsage) -> Option<String> {
     for limit in empty_dir::size_limits(pod) {
         let taken = pod_usage.volumes.get(&limit.volume).or_else(|| pod_usage.in_memory.get(&limit.volume));
-        if taken.is_some_and(|taken| taken.bytes > limit.bytes) {
+        if taken.is_some_and(|taken| taken.bytes > limit.bytes)
+            && !pod_usage.size_enforced.contains(&limit.volume)
+        {
             return Some(format!(
                 "Usage of EmptyDir volume \"{}\" exceeds the limit \"{}\". ",
                 limit.volume, limit.text
@@ -163,6 +171,7 @@ mod tests {
             containers: BTreeMap::from([taken("a", a), taken("b", b)]),
             volumes: BTreeMap::from([taken("v", v)]),
             in_memory: BTreeMap::from([taken("m", 1 << 20)]),
+            size_enforced: BTreeSet::new(),
         };
         for (a, b, v, message) in [
             (10, 40, 50, None),
@@ -181,5 +190,17 @@ mod tests {
             serde_json::from_value(json!({ "spec": { "containers": [{ "name": "a" }] } })).unwrap();
         assert!(!is_limited(&free) && is_limited(&pod));
         assert_eq!(exceeded(&free, &pod_usage(1 << 40, 0, 0)), None);
+    }
+
+    #[test]
+    fn a_full_volume_in_memory_evicts_its_pod_only_if_the_kernel_does_not_limit_it() {
+        let volume = json!({ "name": "m", "emptyDir": { "medium": "Memory", "sizeLimit": "1Mi" } });
+        let pod: Pod =
+            serde_json::from_value(json!({ "spec": { "containers": [], "volumes": [volume] } })).unwrap();
+        let mut pod_usage = PodDiskUsage::default();
+        pod_usage.in_memory.insert("m".into(), DiskUsage { bytes: 1025 << 10, inodes: 2 });
+        assert!(exceeded(&pod, &pod_usage).is_some());
+        pod_usage.size_enforced.insert("m".into());
+        assert_eq!(exceeded(&pod, &pod_usage), None);
     }
 }

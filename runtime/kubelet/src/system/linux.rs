@@ -10,6 +10,7 @@ use sampan_util::bounded;
 use sampan_util::disk::DiskUsage;
 
 use super::Identity;
+use crate::volumes::usage::MIN_ENTRY_BYTES;
 
 pub(super) fn huge_pages() -> Vec<(i64, i64)> {
     let pool = |entry: fs::DirEntry| {
@@ -108,7 +109,9 @@ fn is_tmpfs(path: &Path) -> bool {
 }
 
 pub(super) fn mount_tmpfs(path: &Path, bytes: u64) -> io::Result<()> {
-    let options = CString::new(format!("size={bytes}"))?;
+    // `size` does not count directories and empty files. A 32-bit kernel refuses more than 4,194,303 inodes.
+    let inodes = (bytes / MIN_ENTRY_BYTES).clamp(64, 4_000_000);
+    let options = CString::new(format!("size={bytes},nr_inodes={inodes}"))?;
     Ok(rustix::mount::mount(
         "tmpfs",
         path,

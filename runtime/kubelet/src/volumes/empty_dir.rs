@@ -38,6 +38,16 @@ pub(crate) fn mount_sized(path: &Path, bytes: u64) -> io::Result<()> {
     }
 }
 
+/// Whether a volume is a file system of its own.
+pub(super) fn is_mounted(path: &Path) -> io::Result<bool> {
+    Ok(path.metadata()?.dev() != path.join("..").metadata()?.dev())
+}
+
+/// Whether the kernel holds the volume at `path` to its `sizeLimit`.
+pub(crate) fn is_size_enforced(source: &EmptyDirVolumeSource, path: &Path) -> bool {
+    source.medium.as_deref() == Some("Memory") && is_mounted(path).unwrap_or(false)
+}
+
 /// Unmounts the volumes in a pod's directory in memory.
 pub(crate) fn unmount_all(pod: &Path) -> io::Result<()> {
     for entry in fs::read_dir(pod.join(PLUGIN)).into_iter().flatten() {
@@ -121,8 +131,13 @@ mod tests {
         fs::write(path.join("kept"), "a").unwrap();
         mount_sized(&path, 1 << 20).unwrap();
         let (kept, written) = (path.join("kept").exists(), fs::write(path.join("large"), vec![0; 2 << 20]));
+        let files =
+            (0..2000).take_while(|name| fs::File::create(path.join(name.to_string())).is_ok()).count();
+        let source = EmptyDirVolumeSource { medium: Some("Memory".into()), ..Default::default() };
+        let was_enforced = is_size_enforced(&source, &path);
         unmount_all(pod.path()).unwrap();
-        assert!(kept);
+        assert!(kept && was_enforced && !is_size_enforced(&source, &path));
+        assert!((1000..1024).contains(&files), "{files}");
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::StorageFull);
         fs::remove_dir(&path).unwrap();
     }

@@ -1,12 +1,12 @@
 //! `emptyDir` with the medium `HugePages` or `HugePages-SIZE`: a hugetlbfs as large as the pod's limit.
 
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
 
 use k8s_openapi::api::core::v1::Pod;
 
+use super::empty_dir::is_mounted;
 use super::error::MediumError;
 use crate::pod::resources;
 
@@ -47,10 +47,6 @@ pub(crate) fn unmount_all(pod: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn is_mounted(path: &Path) -> io::Result<bool> {
-    Ok(path.metadata()?.dev() != path.join("..").metadata()?.dev())
 }
 
 fn run(command: &mut Command) -> io::Result<()> {

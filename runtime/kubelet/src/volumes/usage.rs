@@ -8,7 +8,7 @@ use std::path::Path;
 use sampan_cri::ContainerRuntime;
 
 /// What an entry without blocks is taken to cost, in bytes: an empty file has an inode and a name.
-const MIN_ENTRY_BYTES: u64 = 1 << 10;
+pub(crate) const MIN_ENTRY_BYTES: u64 = 1 << 10;
 
 /// The usage of files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
