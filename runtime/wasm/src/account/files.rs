@@ -42,9 +42,9 @@ impl MemoryFiles {
         Self { node, volumes, mounted, measured: Mutex::default() }
     }
 
-    /// Whether the volumes have more than the pod's limit, or more than the node has left.
+    /// Whether the volumes have more than the pod's limit, or more than the node has left; `false` during a measurement.
     pub(super) fn are_full(&self) -> bool {
-        self.measured.lock().bytes > self.cap()
+        self.measured.try_lock().is_some_and(|measured| measured.bytes > self.cap())
     }
 
     fn cap(&self) -> u64 {
@@ -64,7 +64,7 @@ impl MemoryFiles {
         self.measured.try_lock().is_some_and(|measured| self.changed_usage(&measured).is_none())
     }
 
-    /// Brings the node's account up to date.
+    /// Brings the node's account up to date. Blocking.
     ///
     /// # Errors
     /// When the volumes have grown, and are full. A guest that only reads or removes files goes on.

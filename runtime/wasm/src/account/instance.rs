@@ -302,8 +302,8 @@ impl InstanceAccount {
     /// Ends the container if its pod's volumes in memory have grown too large.
     fn check_files(&mut self) -> wasmtime::Result<()> {
         let Some(files) = &self.account.files else { return Ok(()) };
-        self.account.check_files()?;
-        // A write may have found the volumes full, and a guest that ignores its error would go on until it next yields.
+        self.account.start_checking_files();
+        // An earlier check may have found the volumes full, and the guest would go on until it next yields.
         if let Some(reason) = self.account.killed.1.get() {
             return Err(OutOfMemory(reason.clone()).into());
         }

@@ -18,6 +18,7 @@ mod instance;
 mod node;
 
 use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -33,6 +34,7 @@ use self::heap::{Heap, Owner};
 pub(crate) use self::instance::{Accounted, Idle, InstanceAccount, enforce};
 pub use self::node::Budget;
 pub(crate) use self::node::NodeAccount;
+use crate::fs::{FileThreads, Writer};
 
 /// What the kernel is assumed to hold for an open socket or file, in bytes.
 const DESCRIPTOR_BYTES: u64 = 16 << 10;
@@ -103,6 +105,10 @@ pub(crate) struct Account {
     connection_heap: Heap,
     /// Its pod's volumes in memory, if it can write to them.
     files: Option<Arc<MemoryFiles>>,
+    /// The container's threads, on which these volumes are measured.
+    threads: FileThreads,
+    /// Whether a measurement is queued or runs there.
+    is_measuring: AtomicBool,
     /// Its shares of the node's descriptors and instances.
     descriptors: Share,
     commands: Share,
@@ -122,6 +128,7 @@ impl Account {
         node: &Arc<NodeAccount>,
         config: &ContainerConfig,
         files: Option<Arc<MemoryFiles>>,
+        threads: FileThreads,
         warn: WarningSink,
     ) -> Arc<Self> {
         let account = Arc::new(Self {
@@ -131,6 +138,8 @@ impl Account {
             heap: Heap::new(),
             connection_heap: Heap::new(),
             files,
+            threads,
+            is_measuring: AtomicBool::new(false),
             descriptors: node.descriptors.share(),
             commands: node.commands.share(),
             handlers: node.handlers.share(),
@@ -273,6 +282,19 @@ impl Account {
         files.check().inspect_err(|error| self.kill(error.to_string()))
     }
 
+    /// Starts [`Self::check_files`] on the container's threads: it takes long for many files, and other guests need this one.
+    fn start_checking_files(self: &Arc<Self>) {
+        if self.is_memory_counted() || self.is_measuring.swap(true, Relaxed) {
+            return;
+        }
+        let account = self.clone();
+        drop(self.threads.start(move || {
+            let checked = account.wrote_to_memory();
+            account.is_measuring.store(false, Relaxed);
+            checked
+        }));
+    }
+
     /// Returns the memory of the deleted files that were closed at its end to the node's account. Blocking.
     pub(crate) fn release_files(&self) {
         // The container has ended already.
@@ -309,7 +331,7 @@ impl Account {
     }
 }
 
-impl crate::fs::Writer for Account {
+impl Writer for Account {
     fn wrote_to_memory(&self) -> std::io::Result<()> {
         self.check_files().map_err(|_| rustix::io::Errno::NOSPC.into())
     }

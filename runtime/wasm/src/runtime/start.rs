@@ -129,13 +129,14 @@ impl Inner {
             program,
             plan,
             name_files,
-            threads,
+            threads: threads.clone(),
             volumes: self.volumes.clone(),
             scheduler: self.scheduler.clone(),
             account: Account::open(
                 &self.account,
                 &config,
                 files,
+                threads,
                 self.warn(&sandbox.config.pod, &config.name),
             ),
         };

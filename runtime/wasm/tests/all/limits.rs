@@ -153,6 +153,28 @@ async fn volumes_in_memory_count_against_the_pods_limit_and_the_nodes_budget() {
 }
 
 #[tokio::test]
+async fn a_guest_that_fills_its_volume_in_memory_with_directories_is_ended() {
+    let node = Node::new();
+    let (pod, volume) = (node.pod("127.42.62.115").await, tempfile::tempdir_in("/dev/shm").unwrap());
+    let commands: String = (0..2000).map(|name| format!("mkdir /v/{name} then ")).collect();
+    let config = ContainerConfig {
+        args: commands.split_whitespace().chain(["clock", "600000"]).map(str::to_owned).collect(),
+        mounts: vec![Mount {
+            container_path: "/v".into(),
+            host_path: volume.path().into(),
+            read_only: false,
+        }],
+        memory_volumes: Some(MemoryVolumes {
+            directories: vec![volume.path().into()],
+            limit_bytes: Some(MIB / 4),
+        }),
+        ..container(&node.guest("testguest-core.wasm"))
+    };
+    let exit = pod.run(config).await.1;
+    assert!(exit.reason == "OOMKilled" && exit.message.contains("volumes in memory"), "{exit:?}");
+}
+
+#[tokio::test]
 async fn a_command_in_a_handlers_container_does_not_block_its_requests() {
     let node = Node::new();
     let pod = node.pod("127.42.62.16").await;
