@@ -4,6 +4,7 @@
 //! container's threads if they may block; for them each handle has an [`mod@entry`] with the same file in wasmtime's table.
 
 mod entry;
+mod listing;
 mod p1;
 mod p2;
 mod p3;

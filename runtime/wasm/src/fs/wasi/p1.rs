@@ -23,7 +23,7 @@ use wiggle::{GuestMemory, GuestPtr};
 use super::entry::{
     Access, PLACEHOLDER, Thread, entry, file_of, flags_of_mount, move_to_guest_thread, placeholders,
 };
-use super::{not_directory, operation, p2};
+use super::{listing, not_directory, operation, p2};
 use crate::account::reserve_descriptor;
 use crate::fs::OpenFlags;
 use crate::fs::handle::{FileKind, Handle, MAX_WRITE, Position};
@@ -233,6 +233,21 @@ impl<'a> Call<'a> {
         self.set_result(result, done)
     }
 
+    async fn list(
+        &mut self,
+        fd: i32,
+        (buffer, size): (i32, i32),
+        cookie: i64,
+        result: i32,
+    ) -> Result<(), Error> {
+        let (directory, size) = (self.directory(fd)?, size.cast_unsigned() as usize);
+        let read = directory.run(move |directory| listing::dirents(directory, cookie.cast_unsigned(), size));
+        let bytes = read.await.map_err(errno)?;
+        self.memory
+            .copy_from_slice(&bytes, GuestPtr::new((buffer.cast_unsigned(), u32::try_from(bytes.len())?)))?;
+        self.set_result(result, bytes.len())
+    }
+
     async fn open(
         &mut self,
         fd: i32,
@@ -390,7 +405,6 @@ pub(crate) fn add_to_core_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Re
     delegate!(linker, fd_filestat_get(result: i32), |call, fd| call.allow_in_place(fd, Access::Metadata));
     delegate!(linker, fd_filestat_set_times(accessed: i64, modified: i64, flags: i32));
     delegate!(linker, fd_seek(offset: i64, whence: i32, result: i32), |call, fd| call.allow_in_place(fd, Access::Metadata));
-    delegate!(linker, fd_readdir(buffer: i32, size: i32, cookie: i64, result: i32));
     delegate!(linker, path_filestat_get(lookup: i32, path: i32, length: i32, result: i32), |call, fd| {
         let links = FollowSymlinks::follow(lookup.cast_unsigned() & Lookupflags::SYMLINK_FOLLOW.bits() != 0);
         call.string(path, length).ok().and_then(|path| call.allow_in_place(fd, Access::MetadataAt(&path, links)))
@@ -483,6 +497,9 @@ fn define_data(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
     transfer!(fd_pread(offset), read, Some(offset));
     transfer!(fd_write(), write, None);
     transfer!(fd_pwrite(offset), write, Some(offset));
+    define!(linker, fd_readdir(fd: i32, buffer: i32, size: i32, cookie: i64, result: i32), |call| {
+        lower(call.list(fd, (buffer, size), cookie, result).await)
+    });
     define!(linker, fd_filestat_set_size(fd: i32, size: i64), |call| {
         let opened = call.opened(fd);
         lower(async { opened?.handle.run(move |file| file.resize(size.cast_unsigned())).await.map_err(errno) }.await)

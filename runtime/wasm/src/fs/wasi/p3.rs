@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use cap_primitives::fs::{DirEntry, FileTypeExt as _, ReadDir};
+use cap_primitives::fs::{FileTypeExt as _, Metadata, ReadDir};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
@@ -23,6 +23,7 @@ use wasmtime_wasi::p3::bindings::filesystem::types::{
     self, DescriptorType, DirectoryEntry, ErrorCode, HostDescriptorWithStore,
 };
 
+use super::listing::examine;
 use super::streams::CHUNK;
 use super::{Prepare, Receiver, for_version, method, not_directory, operation};
 use crate::account::reserve_descriptor;
@@ -192,7 +193,9 @@ fn entries(directory: Arc<Handle>) -> BoxStream<'static, Result<DirectoryEntry, 
             let read = directory.run(|directory| {
                 directory.check_directory()?;
                 let mut listing = listing.map_or_else(|| cap_primitives::fs::read_base_dir(directory), Ok)?;
-                let batch: Batch = listing.by_ref().take(ENTRIES_PER_READ).map(describe).collect();
+                let present = listing.by_ref().filter_map(|entry| examine(entry).transpose());
+                let batch: Batch =
+                    present.take(ENTRIES_PER_READ).map(|entry| entry.map(describe).map_err(code)).collect();
                 Ok((Some(listing), batch))
             });
             (listing, batch) = read.await.map_err(code)?;
@@ -202,9 +205,8 @@ fn entries(directory: Arc<Handle>) -> BoxStream<'static, Result<DirectoryEntry, 
     stream::try_unfold((directory, None, Batch::new()), next).boxed()
 }
 
-fn describe(entry: io::Result<DirEntry>) -> Result<DirectoryEntry, ErrorCode> {
-    let entry = entry.map_err(code)?;
-    let type_ = match entry.metadata().map_err(code)?.file_type() {
+fn describe((name, metadata): (String, Metadata)) -> DirectoryEntry {
+    let type_ = match metadata.file_type() {
         found if found.is_dir() => DescriptorType::Directory,
         found if found.is_symlink() => DescriptorType::SymbolicLink,
         found if found.is_file() => DescriptorType::RegularFile,
@@ -212,10 +214,7 @@ fn describe(entry: io::Result<DirEntry>) -> Result<DirectoryEntry, ErrorCode> {
         found if found.is_char_device() => DescriptorType::CharacterDevice,
         _ => DescriptorType::Other(None),
     };
-    Ok(DirectoryEntry {
-        type_,
-        name: entry.file_name().into_string().map_err(|_| ErrorCode::IllegalByteSequence)?,
-    })
+    DirectoryEntry { type_, name }
 }
 
 /// Passes a file's chunks or a directory's entries to the guest. A cancelled read goes on at the next one.
