@@ -181,7 +181,7 @@ impl Outbound {
     /// When an acknowledgement is overdue: the owner ends the connection.
     pub(crate) fn advance(&mut self, link: &mut Link, now: Instant) -> io::Result<()> {
         if self.deadline().is_some_and(|deadline| deadline <= now) {
-            let why = "the broker does not acknowledge a published message, as happens above a rate limit";
+            let why = "the broker does not acknowledge a published message, as happens above a rate limit or behind a large backlog";
             return Err(io::Error::new(ErrorKind::TimedOut, why));
         }
         let has_room =
