@@ -110,12 +110,14 @@ async fn a_guest_of_wasi_0_3_reads_lists_and_writes_within_its_volumes_size() {
     }
 }
 
-/// Not for WASI 0.2, whose C library examines each entry again, and fails if it is gone.
+/// Not for WASI 0.2, where the guest's own library examines each entry again, and fails if it is gone.
 #[tokio::test]
 async fn a_directory_is_listed_while_its_files_come_and_go() {
     let (node, volume) = (Node::new(), tempfile::tempdir().unwrap());
     let (pod, path) = (node.pod("127.42.63.30").await, volume.path().to_owned());
-    fs::write(path.join("stays"), "").unwrap();
+    // They take several calls of preview 1.
+    let stay: Vec<_> = (0..60).map(|number| format!("stays-{number:0100}")).collect();
+    stay.iter().for_each(|name| fs::write(path.join(name), "").unwrap());
     let (running, ended) = std::sync::mpsc::channel::<()>();
     let churn = std::thread::spawn(move || {
         while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
@@ -123,16 +125,17 @@ async fn a_directory_is_listed_while_its_files_come_and_go() {
             (0..50).for_each(|name| fs::remove_file(path.join(name.to_string())).unwrap());
         }
     });
-    let listings = ["list /v"; 100].join(" then ");
-    let count =
-        format!("(block (result i32) {} (i32.const 0))", "(drop (call $count (i32.const 1)))".repeat(20));
-    let p3 = node.image(Flavor::CommandP3, &text::files_p3(&count));
-    for (image, printed) in [(node.guest("testguest-core.wasm"), 100), (p3, 0)] {
-        let (id, exit) = pod.run(with_volume(&image, volume.path(), &listings)).await;
-        assert_eq!(exit.code, 0, "{image}: {:?}", node.log(&id).await.last());
-        let found = node.log(&id).await.iter().filter(|(_, line)| line == "stays").count();
-        assert_eq!(found, printed, "{image}");
-    }
+    let listings = ["list /v"; 30].join(" then ");
+    let (id, exit) = pod.run(with_volume(&node.guest("testguest-core.wasm"), volume.path(), &listings)).await;
+    let lines: Vec<_> = node.log(&id).await.into_iter().map(|(_, line)| line).collect();
+    assert_eq!(exit.code, 0, "{:?}", lines.last());
+    let found: Vec<_> = lines.into_iter().filter(|line| line.starts_with("stays")).collect();
+    assert!(found == vec![stay; 30].concat(), "{} lines", found.len());
+
+    let counts = "(drop (call $count (i32.const 1)))".repeat(6);
+    let p3 = node
+        .image(Flavor::CommandP3, &text::files_p3(&format!("(block (result i32) {counts} (i32.const 0))")));
+    assert_eq!(pod.run(with_volume(&p3, volume.path(), "")).await.1.code, 0);
     drop(running);
     churn.join().unwrap();
 }

@@ -20,29 +20,45 @@ pub(super) fn examine(entry: io::Result<DirEntry>) -> io::Result<Option<(String,
     Ok(Some((entry.file_name().into_string().map_err(|_| Errno::ILSEQ)?, metadata)))
 }
 
-/// The result of preview 1's `fd_readdir`: the entries from number `cookie` on, cut off after `size` bytes.
-///
-/// Each call reads the directory anew, as wasmtime's does. So a removal between two calls makes the second one miss an entry.
-pub(super) fn dirents(directory: &Handle, cookie: u64, size: usize) -> io::Result<Vec<u8>> {
-    let (own, skipped) = (Metadata::from_file(directory)?, usize::try_from(cookie).unwrap_or(usize::MAX));
-    // A guest may not see the parent, so `..` has the directory's own metadata.
-    let dots = [".", ".."].into_iter().skip(skipped).map(|name| Ok(Some((name.to_owned(), own.clone()))));
-    let files = cap_primitives::fs::read_base_dir(directory)?.skip(skipped.saturating_sub(2)).map(examine);
-    let (mut bytes, mut next) = (Vec::new(), cookie);
-    for entry in dots.chain(files) {
-        next = next.saturating_add(1);
-        let Some((name, metadata)) = entry? else { continue };
-        bytes.extend(next.to_le_bytes());
-        bytes.extend(inode(&metadata).to_le_bytes());
-        bytes.extend((name.len() as u32).to_le_bytes());
-        bytes.extend([u8::from(file_type(&metadata)), 0, 0, 0]);
-        bytes.extend(name.bytes());
-        if bytes.len() >= size {
-            break;
+/// A directory's entries in the format of preview 1's `fd_readdir`. A guest fetches them in several calls, by their numbers.
+/// Those would shift if each call read the directory again, so that the guest would miss entries or get them twice.
+#[derive(Default)]
+pub(super) struct Dirents {
+    bytes: Vec<u8>,
+    /// The offset of each entry in `bytes`.
+    offsets: Vec<usize>,
+}
+
+impl Dirents {
+    /// Reads a whole directory.
+    pub(super) fn read(directory: &Handle) -> io::Result<Self> {
+        let (mut all, own) = (Self::default(), Metadata::from_file(directory)?);
+        all.push(".", &own);
+        // A guest may not see the parent.
+        all.push("..", &own);
+        for entry in cap_primitives::fs::read_base_dir(directory)? {
+            if let Some((name, metadata)) = examine(entry)? {
+                all.push(&name, &metadata);
+            }
         }
+        Ok(all)
     }
-    bytes.truncate(size);
-    Ok(bytes)
+
+    fn push(&mut self, name: &str, metadata: &Metadata) {
+        self.offsets.push(self.bytes.len());
+        self.bytes.extend((self.offsets.len() as u64).to_le_bytes());
+        self.bytes.extend(inode(metadata).to_le_bytes());
+        self.bytes.extend((name.len() as u32).to_le_bytes());
+        self.bytes.extend([u8::from(file_type(metadata)), 0, 0, 0]);
+        self.bytes.extend(name.bytes());
+    }
+
+    /// The entries from number `cookie` on, cut off after `size` bytes.
+    pub(super) fn part(&self, cookie: u64, size: usize) -> &[u8] {
+        let offset = usize::try_from(cookie).ok().and_then(|number| self.offsets.get(number));
+        let rest = offset.and_then(|offset| self.bytes.get(*offset..)).unwrap_or_default();
+        rest.get(..size).unwrap_or(rest)
+    }
 }
 
 /// The number that wasmtime's `path_filestat_get` reports for the file.
@@ -79,7 +95,7 @@ mod tests {
         std::fs::create_dir(directory.path().join("répertoire")).unwrap();
         std::os::unix::fs::symlink("absent", directory.path().join("link")).unwrap();
         std::os::unix::net::UnixListener::bind(directory.path().join("socket")).unwrap();
-        let handle = Arc::<Volumes>::default().mount_for_test(directory.path());
+        let dirents = Dirents::read(&Arc::<Volumes>::default().mount_for_test(directory.path())).unwrap();
         let mut builder = WasiCtxBuilder::new();
         let mut wasi = builder.preopened_dir(directory.path(), "/", FsPerms::ReadOnly).unwrap().build_p1();
         for cookie in 0..8 {
@@ -89,10 +105,10 @@ mod tests {
                 let listing = wasi.fd_readdir(memory, 3.into(), GuestPtr::new(0), size as u32, cookie);
                 let length = listing.await.unwrap();
                 expected.truncate(length as usize);
-                assert_eq!(dirents(&handle, cookie, size).unwrap(), expected, "{cookie} {size}");
+                assert_eq!(dirents.part(cookie, size), expected, "{cookie} {size}");
             }
         }
-        assert!(dirents(&handle, u64::MAX, 1000).unwrap().is_empty());
+        assert!(dirents.part(u64::MAX, 1000).is_empty());
     }
 
     #[test]

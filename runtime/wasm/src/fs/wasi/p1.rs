@@ -23,7 +23,8 @@ use wiggle::{GuestMemory, GuestPtr};
 use super::entry::{
     Access, PLACEHOLDER, Thread, entry, file_of, flags_of_mount, move_to_guest_thread, placeholders,
 };
-use super::{listing, not_directory, operation, p2};
+use super::listing::Dirents;
+use super::{not_directory, operation, p2};
 use crate::account::reserve_descriptor;
 use crate::fs::OpenFlags;
 use crate::fs::handle::{FileKind, Handle, MAX_WRITE, Position};
@@ -40,6 +41,8 @@ pub(crate) struct CoreFiles(HashMap<i32, OpenDescriptor>);
 struct OpenDescriptor {
     handle: Arc<Handle>,
     appends: bool,
+    /// A directory's entries, as they were when the guest last began to list it.
+    dirents: Option<Arc<Dirents>>,
 }
 
 impl CoreFiles {
@@ -64,7 +67,8 @@ impl CoreFiles {
         }
         // The context's own list would keep the placeholders open.
         *wasi.ctx().ctx.filesystem() = Default::default();
-        let opened = handles.into_iter().map(|handle| OpenDescriptor { handle, appends: false });
+        let opened =
+            handles.into_iter().map(|handle| OpenDescriptor { handle, appends: false, dirents: None });
         Ok((wasi, Self((FIRST_PREOPEN..).zip(opened).collect())))
     }
 }
@@ -212,7 +216,8 @@ impl<'a> Call<'a> {
         at: Option<i64>,
         result: i32,
     ) -> Result<(), Error> {
-        let (OpenDescriptor { handle, appends }, buffer) = (self.opened(fd)?, self.buffer(vector, count)?);
+        let (OpenDescriptor { handle, appends, .. }, buffer) =
+            (self.opened(fd)?, self.buffer(vector, count)?);
         let mut end = self.offset(fd, at)?;
         let (start, mut done) = (if appends { Position::End } else { Position::At(end) }, 0);
         // In pieces, so that a large buffer is not copied at once. An error after the first is left for the next call.
@@ -240,11 +245,17 @@ impl<'a> Call<'a> {
         cookie: i64,
         result: i32,
     ) -> Result<(), Error> {
+        crate::cpu::yield_if_due().await;
         let (directory, size) = (self.directory(fd)?, size.cast_unsigned() as usize);
-        let read = directory.run(move |directory| listing::dirents(directory, cookie.cast_unsigned(), size));
-        let bytes = read.await.map_err(errno)?;
+        let opened = self.files.get_mut(&fd).ok_or(Errno::Badf)?;
+        let dirents = match opened.dirents.take().filter(|_| cookie != 0) {
+            Some(dirents) => dirents,
+            None => Arc::new(directory.run(Dirents::read).await.map_err(errno)?),
+        };
+        let bytes = dirents.part(cookie.cast_unsigned(), size);
+        opened.dirents = Some(dirents.clone());
         self.memory
-            .copy_from_slice(&bytes, GuestPtr::new((buffer.cast_unsigned(), u32::try_from(bytes.len())?)))?;
+            .copy_from_slice(bytes, GuestPtr::new((buffer.cast_unsigned(), u32::try_from(bytes.len())?)))?;
         self.set_result(result, bytes.len())
     }
 
@@ -262,7 +273,10 @@ impl<'a> Call<'a> {
         let number = i32::from(self.allocate(fd, &directory, &handle, modes)?);
         // All other entries share their files with handles.
         replace(self.wasi, |file| Arc::strong_count(file) == 1, own)?;
-        self.files.insert(number, OpenDescriptor { handle, appends: modes.contains(Fdflags::APPEND) });
+        self.files.insert(
+            number,
+            OpenDescriptor { handle, appends: modes.contains(Fdflags::APPEND), dirents: None },
+        );
         self.set_result(result, number.cast_unsigned() as usize)
     }
 
