@@ -114,8 +114,8 @@ fn pool(layout: &Layout) -> PoolingAllocationConfig {
     pool.linear_memory_keep_resident(kept)
         .table_keep_resident(kept / 8)
         .async_stack_keep_resident(kept.min(KEPT_STACK_BYTES));
-    // Where the kernel can list the changed pages, only those are reset.
-    pool.pagemap_scan(crate::system::pagemap_scan());
+    // The scan finds only pages that are present: one that is swapped out would keep its content for the next instance.
+    pool.pagemap_scan(wasmtime::Enabled::No);
     pool
 }
 

@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use cap_primitives::fs::FollowSymlinks;
 use rustix::fs::FileType;
 use socket2::{Domain, Socket};
-use wasmtime::Enabled;
 
 /// Whether this machine runs code that was compiled for Linux, as servers and bundles provide it.
 pub(crate) const RUNS_CODE_FOR_LINUX: bool = cfg!(target_os = "linux");
@@ -50,8 +49,6 @@ sampan_util::by_system! {
     pub(crate) fn loadable(code: File) -> io::Result<File>;
     /// A path that leads to an open file even after its name was given to another one, if the system has such paths.
     pub(crate) fn descriptor_path(file: &File) -> Option<PathBuf>;
-    /// Whether wasmtime may ask the kernel which pages an instance has changed.
-    pub(crate) fn pagemap_scan() -> Enabled;
     /// Whether a directory is on a file system in memory.
     pub(crate) fn is_in_memory(directory: &Path) -> bool;
 

@@ -11,7 +11,6 @@ use std::sync::LazyLock;
 use cap_primitives::fs::FollowSymlinks;
 use rustix::fs::FileType;
 use socket2::{Domain, Socket};
-use wasmtime::Enabled;
 
 use super::I2cMessage;
 
@@ -69,10 +68,6 @@ pub(super) fn loadable(code: File) -> io::Result<File> {
 
 pub(super) fn descriptor_path(_: &File) -> Option<PathBuf> {
     None
-}
-
-pub(super) fn pagemap_scan() -> Enabled {
-    Enabled::No
 }
 
 /// macOS has no such file system, unless an administrator mounts one.

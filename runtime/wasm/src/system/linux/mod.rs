@@ -12,7 +12,6 @@ use rustix::fs::{Advice, FileType, MemfdFlags, Mode, OFlags, ResolveFlags, SealF
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Socket};
-use wasmtime::Enabled;
 
 pub(super) use self::devices::{
     get_line, is_plain_i2c, is_unacknowledged, request_line, set_line, transfer_i2c,
@@ -67,10 +66,6 @@ fn sealed_copy(mut code: File) -> io::Result<File> {
 
 pub(super) fn descriptor_path(file: &File) -> Option<PathBuf> {
     Some(format!("/proc/self/fd/{}", file.as_raw_fd()).into())
-}
-
-pub(super) fn pagemap_scan() -> Enabled {
-    Enabled::Auto
 }
 
 pub(super) fn is_in_memory(directory: &Path) -> bool {
