@@ -110,7 +110,7 @@ async fn a_guest_of_wasi_0_3_reads_lists_and_writes_within_its_volumes_size() {
     }
 }
 
-/// Not for WASI 0.2, where the guest's own library examines each entry again, and fails if it is gone.
+/// The toolbox stands for WASI 0.2: the test guest's library examines each entry again, and fails if it is gone.
 #[tokio::test]
 async fn a_directory_is_listed_while_its_files_come_and_go() {
     let (node, volume) = (Node::new(), tempfile::tempdir().unwrap());
@@ -131,6 +131,11 @@ async fn a_directory_is_listed_while_its_files_come_and_go() {
     assert_eq!(exit.code, 0, "{:?}", lines.last());
     let found: Vec<_> = lines.into_iter().filter(|line| line.starts_with("stays")).collect();
     assert!(found == vec![stay; 30].concat(), "{} lines", found.len());
+
+    let script = "for i in $(seq 50); do set -- /v/*; [ $# -ge 60 ] || exit 1; done";
+    let command = ["sh", "-c", script].map(str::to_owned).to_vec();
+    let toolbox = ContainerConfig { command, ..with_volume(&node.guest("toolbox.wasm"), volume.path(), "") };
+    assert_eq!(pod.run(toolbox).await.1.code, 0);
 
     let counts = "(drop (call $count (i32.const 1)))".repeat(6);
     let p3 = node

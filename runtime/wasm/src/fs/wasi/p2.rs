@@ -6,7 +6,9 @@ use rustix::io::Errno;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{ComponentNamedList, Lift, LinkerInstance, Resource};
 use wasmtime_wasi::filesystem::WasiFilesystemView as _;
-use wasmtime_wasi::p2::bindings::filesystem::types::{self, ErrorCode, HostDescriptor};
+use wasmtime_wasi::p2::bindings::filesystem::types::{
+    self, ErrorCode, HostDescriptor, HostDirectoryEntryStream as _,
+};
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream};
 
 use super::streams::{CHUNK, Input, Output};
@@ -16,6 +18,7 @@ use crate::fs::handle::Position;
 use crate::guest::Guest;
 
 type Store<'a> = StoreContextMut<'a, Guest>;
+type Listing = Resource<types::DirectoryEntryStream>;
 type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
 /// Runs wasmtime's method; on the container's threads if it may block.
@@ -50,6 +53,10 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
     define_data(instance)?;
     delegate!(instance, read_directory(), super::Access::Other);
     instance.func_wrap_async(
+        "[method]directory-entry-stream.read-directory-entry",
+        |store: Store<'_>, (listing,): (Listing,)| Box::new(next_entry(store, listing)),
+    )?;
+    instance.func_wrap_async(
         &method("is-same-object"),
         |mut store: Store<'_>, (this, other): (Receiver, Receiver)| {
             Box::new(async move {
@@ -61,6 +68,19 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
     instance.func_wrap_async(&method("open-at"), |store: Store<'_>, arguments: Open| {
         Box::new(open_at(store, arguments))
     })
+}
+
+/// Leaves out the entries that were removed while wasmtime read the directory, for which it has kept an error.
+async fn next_entry(mut store: Store<'_>, listing: Listing) -> Lowered<Option<types::DirectoryEntry>> {
+    loop {
+        match store.data_mut().filesystem().read_directory_entry(Resource::new_borrow(listing.rep())).await {
+            Ok(entry) => return Ok((Ok(entry),)),
+            Err(error) => match error.downcast()? {
+                ErrorCode::NoEntry => {}
+                code => return Ok((Err(code),)),
+            },
+        }
+    }
 }
 
 type Open = (Receiver, types::PathFlags, String, types::OpenFlags, types::DescriptorFlags);
