@@ -177,6 +177,10 @@ pub struct ContainerConfig {
     pub working_dir: Option<String>,
     /// Its mounts.
     pub mounts: Vec<Mount>,
+    /// The host paths among these that are a `subPath` of a volume which containers write. They had no links when they were
+    /// checked, so a link in one may lead out of its volume.
+    #[serde(default)]
+    pub sub_paths: Vec<PathBuf>,
     /// Its pod's volumes in memory, if it can write to one of them.
     #[serde(default)]
     pub memory_volumes: Option<MemoryVolumes>,

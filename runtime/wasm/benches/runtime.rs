@@ -108,6 +108,7 @@ impl Bench {
             mounts: vec![],
             devices: vec![],
             resources,
+            sub_paths: Vec::new(),
             memory_volumes: None,
             priority: 0,
             ports: vec![],

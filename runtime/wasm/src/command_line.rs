@@ -95,6 +95,7 @@ mod tests {
             mounts: vec![],
             devices: vec![],
             resources: sampan_cri::ContainerResources::default(),
+            sub_paths: Vec::new(),
             memory_volumes: None,
             priority: 0,
             ports: vec![],

@@ -94,6 +94,7 @@ fn container(image_id: String) -> ContainerConfig {
         mounts: Vec::new(),
         devices: Vec::new(),
         resources: Default::default(),
+        sub_paths: Vec::new(),
         memory_volumes: None,
         priority: 0,
         ports: Vec::new(),

@@ -56,6 +56,7 @@ impl Subject for Fake {
             mounts: vec![],
             devices: vec![],
             resources: ContainerResources::default(),
+            sub_paths: Vec::new(),
             memory_volumes: None,
             priority: 0,
             ports: vec![],

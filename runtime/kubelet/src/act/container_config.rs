@@ -20,7 +20,7 @@ use crate::env::{self, EnvError, ReferencedNames};
 use crate::isolated::{self, Purpose};
 use crate::pod::spec;
 use crate::volumes::error::SubPathError;
-use crate::volumes::{Mounted, MountedVolumes, subpath};
+use crate::volumes::{Content, Mounted, MountedVolumes, subpath};
 
 /// Why a configuration cannot be built. With its causes, it is the message of `CreateContainerConfigError`.
 #[derive(Debug, thiserror::Error)]
@@ -103,6 +103,7 @@ pub async fn build(
         args: built.args,
         env: built.env,
         working_dir: container.working_dir.clone().filter(|directory| !directory.is_empty()),
+        sub_paths: sub_paths(request, &mounts),
         memory_volumes: memory_volumes(context, request, &mounts),
         mounts,
         devices: block_devices(request)?,
@@ -183,6 +184,15 @@ fn port(port: &k8s_openapi::api::core::v1::ContainerPort) -> Option<ContainerPor
             .filter(|ip: &IpAddr| !ip.is_unspecified()),
         protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
     })
+}
+
+/// See [`ContainerConfig::sub_paths`]. The parts of other volumes are copies.
+fn sub_paths(request: Request<'_>, mounts: &[Mount]) -> Vec<PathBuf> {
+    let parts = request.container.volume_mounts.iter().flatten().zip(mounts).filter(|(wanted, mount)| {
+        let volume = request.volumes.get(&wanted.name);
+        volume.is_some_and(|volume| volume.content == Content::Written && volume.path != mount.host_path)
+    });
+    parts.map(|(_, mount)| mount.host_path.clone()).collect()
 }
 
 fn volume<'a>(request: Request<'a>, name: &str) -> Result<&'a Mounted, ConfigError> {

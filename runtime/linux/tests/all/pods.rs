@@ -36,6 +36,7 @@ pub(crate) fn container(image_id: &str, attempt: u32, command: &[&str]) -> Conta
         mounts: vec![],
         devices: vec![],
         resources: ContainerResources::default(),
+        sub_paths: Vec::new(),
         memory_volumes: None,
         priority: 0,
         ports: vec![],

@@ -1,6 +1,6 @@
 //! Creates and starts containers.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -157,7 +157,9 @@ impl Inner {
             .map_err(|error| RuntimeError::Exhausted { why: error.to_string() })?;
         let threads = FileThreads::new().map_err(io_error("creating a container's threads"))?;
         let (mounts, read_only_root, pod) = (config.mounts.clone(), config.read_only_root, pod.clone());
-        let inspected = threads.run(move || Ok((plan_mounts(&mounts, read_only_root), NameFiles::of(&pod))));
+        let sub_paths = config.sub_paths.clone();
+        let inspected =
+            threads.run(move || Ok((plan_mounts(&mounts, &sub_paths, read_only_root), NameFiles::of(&pod))));
         let Ok(inspected) = tokio::time::timeout(INSPECT_TIMEOUT, inspected).await else {
             self.abandoned.add(workload, &threads, Instant::now());
             return Err(RuntimeError::TimedOut { what: "inspecting the container's mounts".to_owned() });
@@ -405,11 +407,14 @@ enum Transition {
 /// Resolves the mounts' host paths and finds out their types, then plans the files. Blocking.
 ///
 /// No link on such a path is followed later: a container that has a whole volume could replace a `subPath` by one.
-fn plan_mounts(mounts: &[Mount], read_only_root: bool) -> Result<Plan, MountError> {
+fn plan_mounts(mounts: &[Mount], sub_paths: &[PathBuf], read_only_root: bool) -> Result<Plan, MountError> {
     let mut kinds = Vec::with_capacity(mounts.len());
     for mount in mounts {
         let inaccessible = |source| MountError::Inaccessible { path: mount.host_path.clone(), source };
         let host_path = mount.host_path.canonicalize().map_err(inaccessible)?;
+        if host_path != mount.host_path && sub_paths.contains(&mount.host_path) {
+            return Err(inaccessible(std::io::Error::other("a link has replaced a part of the subPath")));
+        }
         kinds.push((Mount { host_path, ..mount.clone() }, kind(&mount.host_path)?));
     }
     Ok(plan(&kinds, read_only_root)?)

@@ -121,6 +121,23 @@ async fn a_container_that_ended_leaves_volumes_and_nothing_else() {
 }
 
 #[tokio::test]
+async fn a_sub_path_that_has_become_a_link_is_refused() {
+    let files = Files::new();
+    let (pod, volume) = (files.node.pod("127.42.4.1").await, files.host("volume").canonicalize().unwrap());
+    fs::create_dir(volume.join("part")).unwrap();
+    let mount = Mount { container_path: "/v".into(), host_path: volume.join("part"), read_only: false };
+    let config = ContainerConfig {
+        sub_paths: vec![volume.join("part")],
+        ..files.config(&opens(4, "made", true), vec![mount])
+    };
+    assert_eq!(pod.run(config.clone()).await.1.code, 0);
+    fs::remove_dir_all(volume.join("part")).unwrap();
+    std::os::unix::fs::symlink("..", volume.join("part")).unwrap();
+    let error = files.node.runtime.create_container(&pod.sandbox, config).await.unwrap_err();
+    assert!(matches!(&error, RuntimeError::Invalid { why } if why.contains("subPath")), "{error}");
+}
+
+#[tokio::test]
 async fn mounts_that_cannot_be_are_refused_with_the_path() {
     let files = Files::new();
     let pod = files.node.pod("127.42.4.1").await;

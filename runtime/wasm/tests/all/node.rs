@@ -260,6 +260,7 @@ pub(crate) fn container(image_id: &str) -> ContainerConfig {
         mounts: vec![],
         devices: vec![],
         resources: ContainerResources::default(),
+        sub_paths: Vec::new(),
         memory_volumes: None,
         priority: 0,
         ports: vec![],
