@@ -58,6 +58,8 @@ async fn every_kind_of_volume_contains_its_files() {
     assert_eq!(read("/proj", "token"), "token-1");
     assert_eq!(fs::read_to_string(mounted(&node, "/one").0).unwrap(), "v1");
     assert!(mounted(&node, "/part").0.ends_with("deep/er") && mounted(&node, "/part").0.is_dir());
+    let container = node.runtime.newest("a").unwrap();
+    assert_eq!(container.config.sub_paths, [mounted(&node, "/part").0]);
     assert_eq!(mounted(&node, "/host"), (host.path().to_owned(), true));
     let read_only: Vec<bool> = ["/empty", "/cfg", "/sec", "/proj"].map(|path| mounted(&node, path).1).into();
     assert_eq!(read_only, [false, true, true, true]);
