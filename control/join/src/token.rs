@@ -6,8 +6,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use rand::TryRng;
+use rand::rngs::SysRng;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -189,7 +189,7 @@ fn digest(salt: &str, secret: &str) -> String {
 }
 
 fn random(bytes: &mut [u8]) -> Result<(), TokenError> {
-    OsRng.try_fill_bytes(bytes).map_err(|_| TokenError::Random)
+    SysRng.try_fill_bytes(bytes).map_err(|_| TokenError::Random)
 }
 
 #[cfg(test)]

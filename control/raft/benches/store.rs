@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use rand::RngCore;
+use rand::Rng;
 use sampan_raft::{Member, NoPeers, RaftConfig, RaftStore, Start};
 use sampan_store::{
     DurableConfig, MemoryStore, Op, RangeRequest, Revision, Storage, Txn, WatchRequest, prefix_end,

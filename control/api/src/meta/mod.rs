@@ -5,7 +5,7 @@
 
 mod validate;
 
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Map, Value};
 
 use crate::time;

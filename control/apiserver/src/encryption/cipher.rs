@@ -6,7 +6,7 @@ use aes_gcm::aead::{Aead, KeyInit, Nonce, Payload};
 use aes_gcm::aes::{Aes128, Aes192, Aes256};
 use cbc::cipher::{BlockCipher, BlockDecryptMut, BlockEncryptMut, InnerIvInit};
 use crypto_secretbox::XSalsa20Poly1305;
-use rand::RngCore;
+use rand::Rng;
 
 /// A cipher with its key. `storage_key` is the value's key in the store.
 pub(super) trait Cipher: Send + Sync {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Response, StatusCode};
 use http_body::Frame;
-use rand::Rng;
+use rand::RngExt;
 use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
 use tokio::time::{Instant, Sleep, sleep_until};

@@ -20,7 +20,7 @@ use kube::runtime::watcher::{self, watcher};
 use kube::{Client, ResourceExt};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sampan_apiserver::{ApiServer, Body, UserInfo};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use rand::Rng;
+use rand::RngExt;
 use sampan_pki::{Pki, not_after};
 use sampan_util::error::chain;
 use tokio::sync::watch;

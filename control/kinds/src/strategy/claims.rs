@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::Rng;
+use rand::RngExt;
 use sampan_api::field::FieldError;
 use serde_json::Value;
 

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use sampan_raft::RaftStore;
 use sampan_store::{DurableConfig, KeyValue, Op, Revision, Storage, Txn};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 use sampan_raft::{MembershipError, OpenError, RaftConfig, RaftStore, Start};
 use sampan_store::{Level, Revision, Storage, WatchEvent, WatchRequest};
 use tokio::time::sleep;

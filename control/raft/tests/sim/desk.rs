@@ -1,6 +1,6 @@
 //! The requests of clients and watchers, and their results.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::clients::{self, Failure, Note, Purpose};
 use crate::committed::Home;

@@ -10,7 +10,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rustix::time::ClockId;
 
 /// The monotonic clock when a simulation begins.

@@ -248,7 +248,7 @@ pub(crate) fn partition<O>(ops: &[Timed<O>], keys: impl Fn(&O) -> Vec<u32>) -> V
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The faults of a run and their times: drawn from the seed, applied by the simulation.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::net::Weather;

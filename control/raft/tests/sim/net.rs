@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use sampan_raft::peers::{Incoming, Link, Outgoing, PeerError, Peers};
 use sampan_raft::wire::{Admit, Appended, Kind, Message, Open, Refusal};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rand::Rng;
+use rand::RngExt;
 use sampan_raft::{Member, MemberId, RaftStore};
 use sampan_store::{Revision, Storage};
 
