@@ -204,7 +204,7 @@ mod tests {
     async fn the_server_behind_a_proxy_is_verified_by_its_own_name() {
         let made = rcgen::generate_simple_self_signed(["server.invalid".to_owned()]).unwrap();
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(crate::tls::provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

@@ -84,7 +84,7 @@ impl Succession {
         let elder = parse(&elder)?;
         let Ok(signature) = STANDARD.decode(&self.signature) else { return Ok(false) };
         let key = &elder.public_key().subject_public_key.data;
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = sampan_http::tls::provider();
         Ok(provider
             .signature_verification_algorithms
             .mapping

@@ -172,7 +172,7 @@ fn verifier(roots_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
         let root = root.map_err(|e| PkiError::Unusable { what: format!("invalid client CA: {e}") })?;
         roots.add(root)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(sampan_http::tls::provider());
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .allow_unauthenticated()
         .build()

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::time::timeout;
 
 use crate::network::{AppendResults, PeerRoute, Rpc, admitted, failed, out_of_place, rpc_error};
@@ -43,7 +43,7 @@ async fn send(
     idle: &mut Option<Link>,
     request: &AppendEntriesRequest<TypeConfig>,
     within: Duration,
-) -> Result<StreamAppendResult<TypeConfig>, Rpc> {
+) -> Result<AppendResult<TypeConfig>, Rpc> {
     let append = convert::append(request).map_err(|error| failed(route.target, &error))?;
     // openraft may drop this future before the timeout has passed.
     let unanswered = route.unanswered();

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, Membership, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use sampan_store::wal::LogId;
 use sampan_store::{Applied, Build, Command, Cut, Level, Machine, StorageError};
@@ -86,7 +86,7 @@ impl StateMachine {
     async fn apply_one(
         &self,
         id: LogId,
-        payload: EntryPayload<Proposal, MemberId, Member>,
+        payload: EntryPayload<Proposal, Membership<MemberId, Member>>,
     ) -> io::Result<Reply> {
         // Where the tables' device is full the entry must be applied all the same; new ones are
         // refused before they come here.

@@ -15,8 +15,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 use sampan_store::{Background, DurableConfig, Level};
@@ -38,7 +38,7 @@ pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) type Rpc = RPCError<TypeConfig>;
-pub(crate) type AppendResults<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, Rpc>>;
+pub(crate) type AppendResults<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, Rpc>>;
 
 /// Makes clients for openraft.
 pub(crate) struct Network {
@@ -168,8 +168,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Rpc> {
-        append_call(&self.route, &rpc, within(&option)).await.map(AppendEntriesResponse::from)
+    ) -> Result<AppendResult<TypeConfig>, Rpc> {
+        append_call(&self.route, &rpc, within(&option)).await
     }
 
     fn stream_append<'s, S>(
@@ -312,7 +312,7 @@ async fn append_call(
     route: &PeerRoute,
     request: &AppendEntriesRequest<TypeConfig>,
     within: Duration,
-) -> Result<StreamAppendResult<TypeConfig>, Rpc> {
+) -> Result<AppendResult<TypeConfig>, Rpc> {
     let append: Append =
         convert::append(request).map_err(|error| failed(route.target, &error.to_string()))?;
     match route.call(Message::Append(append), within).await.map_err(rpc_error)? {

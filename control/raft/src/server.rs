@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::AppendEntriesRequest;
 use sampan_transport::{Connection, PeerIdentity, Purpose, Stream};
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -19,11 +20,10 @@ use crate::peers::{Incoming, Link, Outgoing, PeerError};
 use crate::quic;
 use crate::snapshot_stream;
 use crate::store::{Core, RaftStore};
-use crate::types::{MemberId, TypeConfig};
+use crate::types::{MemberId, TypeConfig, Vote};
 use crate::volatile_sync;
 use crate::wire::{
-    Admit, Append, Appended, Kind, LogPosition, Message, Open, Refusal, Transferred, VoteAnswer, WireError,
-    convert,
+    Admit, Append, Appended, Kind, Message, Open, Refusal, Transferred, VoteAnswer, WireError, convert,
 };
 
 /// How long the messages of a call may take to arrive.
@@ -147,14 +147,14 @@ async fn call(core: &Core, from: MemberId, message: Message) -> Option<Message> 
             Message::Appended(append_once(core, append).await)
         }
         Message::Vote(request) => {
-            let answer = core.raft.vote(convert::raft_vote_request(&request)).await;
+            let answer = core.raft.vote(convert::raft_vote_request(&request, own_vote(core))).await;
             Message::Voted(answer.map_or_else(
                 |error| VoteAnswer::Failed { why: error.to_string() },
                 |answer| convert::vote_answer(&answer),
             ))
         }
         Message::PreVote(request) => {
-            let answer = core.raft.pre_vote(convert::raft_vote_request(&request)).await;
+            let answer = core.raft.pre_vote(convert::raft_vote_request(&request, own_vote(core))).await;
             Message::Voted(answer.map_or_else(
                 |error| VoteAnswer::Failed { why: error.to_string() },
                 |answer| convert::vote_answer(&answer),
@@ -171,6 +171,10 @@ async fn call(core: &Core, from: MemberId, message: Message) -> Option<Message> 
     })
 }
 
+fn own_vote(core: &Core) -> Vote {
+    core.raft.metrics().borrow_watched().vote
+}
+
 /// Entries as openraft has them. Entries of a level that this member does not understand are refused:
 /// its build is too old, or it was started to behave as an older one.
 fn received(core: &Core, append: Append) -> Result<AppendEntriesRequest<TypeConfig>, WireError> {
@@ -185,19 +189,12 @@ fn received(core: &Core, append: Append) -> Result<AppendEntriesRequest<TypeConf
 }
 
 async fn append_once(core: &Core, append: Append) -> Appended {
-    let previous = append.previous;
-    let last = append.entries.last().map(|entry| entry.position).or(previous);
     let request = match received(core, append) {
         Ok(request) => request,
         Err(error) => return Appended::Failed { why: error.to_string() },
     };
     match core.raft.append_entries(request).await {
-        Ok(AppendEntriesResponse::Success) => Appended::Matching(last),
-        Ok(AppendEntriesResponse::PartialSuccess(upto)) => Appended::Matching(upto.map(convert::position)),
-        Ok(AppendEntriesResponse::Conflict) => {
-            Appended::Conflict(previous.unwrap_or(LogPosition { term: 0, index: 0 }))
-        }
-        Ok(AppendEntriesResponse::HigherVote(vote)) => Appended::HigherVote(convert::vote(&vote)),
+        Ok(result) => convert::appended(result),
         Err(error) => Appended::Failed { why: error.to_string() },
     }
 }
@@ -213,7 +210,7 @@ async fn appends(core: &Arc<Core>, link: Link) -> Result<(), PeerError> {
     let mut results = std::pin::pin!(core.raft.stream_append(input));
     while let Some(result) = results.next().await {
         let appended = match result {
-            Ok(result) => appended(result),
+            Ok(result) => convert::appended(result),
             Err(fatal) => Appended::Failed { why: fatal.to_string() },
         };
         let more = matches!(appended, Appended::Matching(_));
@@ -224,10 +221,6 @@ async fn appends(core: &Arc<Core>, link: Link) -> Result<(), PeerError> {
     }
     outgoing.finish().await;
     Ok(())
-}
-
-fn appended(result: StreamAppendResult<TypeConfig>) -> Appended {
-    convert::appended(result)
 }
 
 /// The next append of a stream; `None` ends it, also where what came makes no sense.

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use futures::{Stream, StreamExt};
 use openraft::alias::LogIdOf;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
@@ -63,7 +63,7 @@ where
     }
 
     /// The next append's result; `None` where all are answered and no more come.
-    pub(crate) async fn result(&mut self) -> Result<Option<StreamAppendResult<TypeConfig>>, Rpc> {
+    pub(crate) async fn result(&mut self) -> Result<Option<AppendResult<TypeConfig>>, Rpc> {
         while self.input.is_some() || !self.awaited.is_empty() {
             match self.next().await {
                 Next::Append(Some(request)) => self.send(&request).map_err(|error| self.failed(error))?,
@@ -116,7 +116,7 @@ where
     fn answered(
         &mut self,
         answer: Result<Option<Message>, PeerError>,
-    ) -> Result<StreamAppendResult<TypeConfig>, Rpc> {
+    ) -> Result<AppendResult<TypeConfig>, Rpc> {
         let member = self.route.target;
         self.awaited.pop_front();
         self.since = Instant::now();
@@ -144,7 +144,7 @@ where
 
 /// Whether an answer is held back: the answer to a later append says the same, and openraft must not
 /// take this one for it.
-fn is_held_back(result: &StreamAppendResult<TypeConfig>, awaited: &VecDeque<Option<LogId>>) -> bool {
+fn is_held_back(result: &AppendResult<TypeConfig>, awaited: &VecDeque<Option<LogId>>) -> bool {
     matches!(result, Ok(matching) if awaited.iter().any(|last| last <= matching))
 }
 
@@ -200,7 +200,7 @@ async fn write(
 
 #[cfg(test)]
 mod tests {
-    use openraft::raft::StreamAppendError;
+    use openraft::raft::AppendError;
     use openraft::vote::RaftLeaderId;
     use openraft::vote::leader_id_std::LeaderId;
 
@@ -223,7 +223,7 @@ mod tests {
             let awaited: VecDeque<_> = awaited.iter().copied().collect();
             assert_eq!(is_held_back(&Ok(log_id(5)), &awaited), held, "{awaited:?}");
         }
-        let conflict = Err(StreamAppendError::Conflict(log_id(5).unwrap()));
+        let conflict = Err(AppendError::Conflict { log_id: log_id(5).unwrap(), hint: None });
         assert!(!is_held_back(&conflict, &VecDeque::from([log_id(5)])), "it ends the session");
     }
 }

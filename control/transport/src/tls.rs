@@ -17,8 +17,7 @@ use crate::verify::{ClientVerifier, ExpectedPeer, FailureSlot, ServerVerifier};
 /// What both sides say that they speak, in the TLS handshake.
 pub const ALPN: &[u8] = b"sampan/1";
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(sampan_http::tls::provider()));
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)

@@ -196,7 +196,7 @@ enum Section {
 async fn main() -> ExitCode {
     let args = Args::parse();
     // Fails only where one is installed already, which is as good.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(sampan_http::tls::provider().install_default());
     if let Some(Tool::AsNode(options)) = &args.tool {
         let sent = link::as_node::run(options).await.inspect_err(|error| println!("failed: {error:?}"));
         return sent.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);

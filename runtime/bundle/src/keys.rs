@@ -69,7 +69,7 @@ impl PublicKey {
 
     /// Checks the signature of a message; fails with [`BundleError::Signature`].
     pub fn verify(&self, message: &[u8], signature: &[u8]) -> Result<(), BundleError> {
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = sampan_http::tls::provider();
         let mut algorithms = provider.signature_verification_algorithms.all.iter();
         let algorithm = algorithms.find(|algorithm| algorithm.public_key_alg_id() == alg_id::ED25519);
         let algorithm = algorithm.ok_or(BundleError::Key(KeyError::NoAlgorithm))?;

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -53,7 +53,7 @@ impl BackendTls {
                 listed.push(certificate.ok()?);
             }
         }
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(sampan_http::tls::provider());
         let verifier = Verifier {
             roots: if validation.ca_bundles.is_empty() {
                 Arc::clone(&SYSTEM_ROOTS)

@@ -87,7 +87,7 @@ impl ResolvesServerCert for Certificates {
 
 /// The TLS configuration for clients' connections.
 pub(super) fn server_config(certificates: Arc<Certificates>) -> Result<ServerConfig, rustls::Error> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(sampan_http::tls::provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
@@ -124,7 +124,7 @@ fn self_signed() -> Option<Arc<CertifiedKey>> {
         params.distinguished_name.push(rcgen::DnType::CommonName, NAME);
         let certificate = params.self_signed(&key)?;
         let private = PrivateKeyDer::try_from(key.serialize_der())?;
-        Ok(CertifiedKey::from_der(vec![certificate.der().clone()], private, &ring::default_provider())?)
+        Ok(CertifiedKey::from_der(vec![certificate.der().clone()], private, &sampan_http::tls::provider())?)
     };
     make()
         .inspect_err(|error| tracing::error!(%error, "failed to generate the default ingress certificate"))

@@ -330,12 +330,11 @@ async fn tls_backend() -> (std::net::SocketAddr, String, String) {
     params.subject_alt_names.push(rcgen::SanType::URI("spiffe://a/web".try_into().unwrap()));
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, &ca).unwrap();
-    let config =
-        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certificate.der().clone()], key.serialize_der().try_into().unwrap());
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(sampan_http::tls::provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.der().clone()], key.serialize_der().try_into().unwrap());
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
     let (pod, address) = listener().await;
     tokio::spawn(async move {

@@ -222,7 +222,7 @@ async fn wrong_keys_and_servers_that_are_not_there_are_said_on_one_line() {
 
 /// The same server behind TLS. It counts the connections that it accepts.
 async fn tls_server(key: &rcgen::CertifiedKey<rcgen::KeyPair>, connections: Arc<AtomicUsize>) -> SocketAddr {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(sampan_http::tls::provider());
     let private = rustls::pki_types::PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap();
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

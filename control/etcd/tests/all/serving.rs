@@ -89,7 +89,7 @@ async fn greet(address: SocketAddr, config: ClientConfig) -> std::io::Result<()>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn elsewhere_clients_must_show_a_certificate_that_may() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = sampan_http::tls::provider().install_default();
     let (authority, stranger) = (Authority::new(), Authority::new());
     let (chain, private) = authority.sign("localhost");
     let verifier = WebPkiClientVerifier::builder(authority.roots()).build().unwrap();

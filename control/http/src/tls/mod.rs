@@ -192,7 +192,10 @@ pub async fn handshake(
     Box::pin(TlsConnector::from(config).connect(name, stream)).await
 }
 
-fn provider() -> CryptoProvider {
+/// The ciphers, key exchanges and signatures for all TLS in sampan, also within the cluster.
+#[must_use]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc is a far larger build in C")]
+pub fn provider() -> CryptoProvider {
     crypto::ring::default_provider()
 }
 

@@ -262,7 +262,7 @@ impl Https {
 }
 
 fn tls(proof: ServerVerification<'_>, identity: Option<&Identity>) -> Result<ClientConfig, JoinError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(sampan_http::tls::provider());
     let builder =
         ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let builder = match proof {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::Membership;
 use openraft::alias::VoteOf;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest as OpenraftVoteRequest, VoteResponse,
 };
 
@@ -131,11 +131,11 @@ pub(crate) struct MemberFailure {
 }
 
 /// What became of an append, as the wire has it.
-pub(crate) fn appended(result: StreamAppendResult<TypeConfig>) -> Appended {
+pub(crate) fn appended(result: AppendResult<TypeConfig>) -> Appended {
     match result {
         Ok(matching) => Appended::Matching(matching.map(position)),
-        Err(StreamAppendError::Conflict(at)) => Appended::Conflict(position(at)),
-        Err(StreamAppendError::HigherVote(higher)) => Appended::HigherVote(vote(&higher)),
+        Err(AppendError::Conflict { log_id, .. }) => Appended::Conflict(position(log_id)),
+        Err(AppendError::HigherVote(higher)) => Appended::HigherVote(vote(&higher)),
     }
 }
 
@@ -143,11 +143,11 @@ pub(crate) fn appended(result: StreamAppendResult<TypeConfig>) -> Appended {
 ///
 /// # Errors
 /// The follower's error message.
-pub(crate) fn raft_appended(appended: Appended) -> Result<StreamAppendResult<TypeConfig>, MemberFailure> {
+pub(crate) fn raft_appended(appended: Appended) -> Result<AppendResult<TypeConfig>, MemberFailure> {
     match appended {
         Appended::Matching(matching) => Ok(Ok(matching.map(log_id))),
-        Appended::Conflict(at) => Ok(Err(StreamAppendError::Conflict(log_id(at)))),
-        Appended::HigherVote(higher) => Ok(Err(StreamAppendError::HigherVote(raft_vote(higher)))),
+        Appended::Conflict(at) => Ok(Err(AppendError::Conflict { log_id: log_id(at), hint: None })),
+        Appended::HigherVote(higher) => Ok(Err(AppendError::HigherVote(raft_vote(higher)))),
         Appended::Failed { why } => Err(MemberFailure { why }),
     }
 }
@@ -157,14 +157,18 @@ pub(crate) fn vote_request(request: &RaftVoteRequest) -> VoteRequest {
     VoteRequest {
         vote: vote(&request.vote),
         last: request.last_log_id.map(position),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-/// A candidate's question as openraft has it.
-pub(crate) fn raft_vote_request(request: &VoteRequest) -> RaftVoteRequest {
+/// A candidate's question as openraft has it, for a voter whose vote is `own`.
+pub(crate) fn raft_vote_request(request: &VoteRequest, own: types::Vote) -> RaftVoteRequest {
     let mut raft = RaftVoteRequest::new(raft_vote(request.vote), request.last.map(log_id));
-    raft.leadership_transfer = request.transfer;
+    // The message does not name the leader that hands over: it is the one of the term before the candidate's.
+    let follows_that_leader = vote(&own).term.checked_add(1) == Some(request.vote.term);
+    if request.transfer && follows_that_leader {
+        raft.leadership_transfer_from = Some(own);
+    }
     raft
 }
 

@@ -194,7 +194,7 @@ fn the_bytes_of_openings_and_errors_are_pinned() {
 
 /// openraft's types lose nothing on the way through ours.
 mod converted {
-    use openraft::raft::{StreamAppendError, TransferLeaderError, TransferLeaderRequest, VoteResponse};
+    use openraft::raft::{AppendError, TransferLeaderError, TransferLeaderRequest, VoteResponse};
 
     use super::super::convert::{
         append, appended, entry, log_id, membership, raft_append, raft_appended, raft_membership,
@@ -208,9 +208,15 @@ mod converted {
     fn votes_and_transfers_come_back() {
         let raft = raft_vote(super::vote());
         assert_eq!(vote(&raft), super::vote());
-        let request = raft_vote_request(&VoteRequest { vote: vote(&raft), last: at(1, 2), transfer: true });
-        assert!(request.leadership_transfer);
-        assert_eq!(raft_vote_request(&vote_request(&request)), request);
+        let candidate = Vote { term: super::vote().term + 1, committed: false, ..super::vote() };
+        let asked = VoteRequest { vote: candidate, last: at(1, 2), transfer: true };
+        let request = raft_vote_request(&asked, raft);
+        assert_eq!(request.leadership_transfer_from, Some(raft));
+        assert_eq!(vote_request(&request), asked);
+        let of_an_earlier_term = raft_vote(Vote { term: super::vote().term - 1, ..super::vote() });
+        assert_eq!(raft_vote_request(&asked, of_an_earlier_term).leadership_transfer_from, None);
+        let election = VoteRequest { transfer: false, ..asked };
+        assert_eq!(raft_vote_request(&election, raft).leadership_transfer_from, None);
         let response = VoteResponse::new(raft, Some(log_id(LogPosition { term: 1, index: 2 })), false);
         assert_eq!(raft_vote_answer(vote_answer(&response)).unwrap(), response);
         let request = TransferLeaderRequest::new(raft, 9, None);
@@ -233,8 +239,8 @@ mod converted {
         for result in [
             Ok(None),
             Ok(Some(id)),
-            Err(StreamAppendError::Conflict(id)),
-            Err(StreamAppendError::HigherVote(raft_vote(super::vote()))),
+            Err(AppendError::Conflict { log_id: id, hint: None }),
+            Err(AppendError::HigherVote(raft_vote(super::vote()))),
         ] {
             assert_eq!(raft_appended(appended(result.clone())).unwrap(), result);
         }

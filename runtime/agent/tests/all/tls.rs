@@ -29,7 +29,7 @@ pub fn client_of(kubeconfig: &Path) -> kube::Client {
     let chain = decode(&user["client-certificate-data"]);
     let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<Vec<_>, _>>().unwrap();
     let key = PrivateKeyDer::from_pem_slice(&decode(&user["client-key-data"])).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(sampan_http::tls::provider());
     let tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

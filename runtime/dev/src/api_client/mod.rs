@@ -37,7 +37,7 @@ pub enum Route {
 /// A client for a context. Must be called inside a tokio runtime.
 pub fn connect(context: &Context, route: Route, retry: Retry) -> Result<kube::Client, CommandError> {
     // Fails if a default provider is installed already, which is no error.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(sampan_http::tls::provider().install_default());
     let unusable = || format!("{context} cannot be used");
     let mut config = context.config().with_context(unusable)?;
     // Watches and followed logs may send nothing for a long time.

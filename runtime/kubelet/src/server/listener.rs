@@ -59,7 +59,7 @@ impl Listener {
     /// A listener without sockets yet; `None` if the node has no kubelet port.
     pub(crate) fn new(config: &Config, router: Router) -> Option<Self> {
         let (wanted, certificate) = config.server_port.zip(config.server_certificate.clone())?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(sampan_http::tls::provider());
         let tls = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let tls =
             tls.inspect_err(|error| tracing::error!(%error, "failed to set up TLS for the kubelet port"));

@@ -2,7 +2,6 @@
 
 use ed25519_dalek::{Signature, VerifyingKey};
 use sha2::{Digest as _, Sha512};
-use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, alg_id};
 
@@ -46,8 +45,7 @@ impl Key {
         let (info, _) = element(der, SEQUENCE)?;
         let (algorithm, rest) = element(info, SEQUENCE)?;
         let bits = element(rest, BIT_STRING)?.0.strip_prefix(&[0])?.to_vec();
-        let mut algorithms =
-            rustls::crypto::ring::default_provider().signature_verification_algorithms.all.to_vec();
+        let mut algorithms = sampan_http::tls::provider().signature_verification_algorithms.all.to_vec();
         algorithms.retain(|known| *known.public_key_alg_id() == *algorithm);
         (!algorithms.is_empty()).then(|| Self { fingerprint: Digest::of(der), algorithms, bits })
     }
