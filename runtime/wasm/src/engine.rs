@@ -9,7 +9,8 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock};
 
 use wasmtime::{
-    Config, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, Strategy, WasmBacktraceDetails,
+    Config, Engine, InstanceAllocationStrategy, ModuleVersionStrategy, PoolingAllocationConfig, Strategy,
+    WasmBacktraceDetails,
 };
 
 use crate::layout::Layout;
@@ -55,6 +56,9 @@ pub fn config(class: EngineClass) -> Config {
 /// The settings on which compiled code depends. `reservation` is the address space of a linear memory, if it is bounded.
 pub(crate) fn config_with(class: EngineClass, reservation: Option<u64>) -> Config {
     let mut config = Config::new();
+    // By default wasmtime loads the code of any release with its major version. But patch releases mend the compiler, and
+    // change how its code calls the host. This fails only for a version of more than 255 bytes.
+    drop(config.module_version(ModuleVersionStrategy::Custom(wasmtime_environ::VERSION.to_owned())));
     // At the yield points that fuel causes, a guest can be throttled, descheduled and ended.
     // Epochs would need a thread that ticks, and both together cost half as much again as either.
     config.consume_fuel(true);
@@ -114,8 +118,8 @@ fn pool(layout: &Layout) -> PoolingAllocationConfig {
     pool.linear_memory_keep_resident(kept)
         .table_keep_resident(kept / 8)
         .async_stack_keep_resident(kept.min(KEPT_STACK_BYTES));
-    // The scan finds only pages that are present: one that is swapped out would keep its content for the next instance.
-    pool.pagemap_scan(wasmtime::Enabled::No);
+    // Where the kernel can list the changed pages, only those are reset.
+    pool.pagemap_scan(crate::page_scan::setting());
     pool
 }
 

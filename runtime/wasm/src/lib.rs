@@ -36,6 +36,7 @@ mod net;
 mod node;
 mod outgoing;
 mod output;
+mod page_scan;
 mod pipe;
 mod profile;
 mod program;

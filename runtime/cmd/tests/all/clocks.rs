@@ -1,8 +1,6 @@
 //! Machines whose clocks are wrong by years, also in a network that blocks UDP, and clocks that are set while they run.
 
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
-use std::process::Command;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use kube::api::Api;
@@ -14,20 +12,11 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::agents::{create, joining, node_ready, ready, until};
 use crate::cluster::{range, services};
 use crate::machine::{Machine, first};
+use crate::preload;
 
 /// The address that the server advertises: only TCP reaches it, through [`forward`].
 const ELSEWHERE: &str = "127.0.0.2";
 const YEAR: i64 = 365 * 86_400;
-
-/// Compiles the library that changes the time, into a directory.
-fn clock_library(directory: &tempfile::TempDir) -> PathBuf {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/clock.c");
-    let library = directory.path().join("clock.so");
-    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).output();
-    let compiled = compiled.expect("a C compiler, which links this test, too");
-    assert!(compiled.status.success(), "{compiled:?}");
-    library
-}
 
 /// Forwards TCP connections to the server.
 async fn forward(listener: TcpListener, server: String) {
@@ -58,7 +47,7 @@ async fn clock_of(nodes: &Api<Node>, agent: &Machine) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_whose_clocks_are_wrong_by_years_join_and_return_over_tcp() {
     let directory = tempfile::tempdir().unwrap();
-    let library = clock_library(&directory);
+    let library = preload::library(directory.path(), "clock");
     let server = first(&["--advertise-address", ELSEWHERE]).await;
     let here = server.url().trim_start_matches("https://").to_owned();
     let port: u16 = here.rsplit_once(':').unwrap().1.parse().unwrap();
@@ -100,7 +89,7 @@ async fn a_server_reports_its_own_wrong_clock() {
     let mut fast = Machine::server("s3", &[]);
     let (url, token) = (first.url(), first.token("server"));
     fast.set_arguments(&["server", "--bind-address", "127.0.0.1", "--server", &url, "--token", &token]);
-    fast.set_clock(&clock_library(&directory), 3 * 86_400);
+    fast.set_clock(&preload::library(directory.path(), "clock"), 3 * 86_400);
     fast.start().await;
     let message = clock_of(&Api::all(first.client().await), &fast).await;
     assert!(message.contains("ahead of the servers'"), "{message}");
@@ -109,7 +98,7 @@ async fn a_server_reports_its_own_wrong_clock() {
 /// A server and an agent first start with clocks that are off by so many seconds, which are then corrected.
 async fn first_start_with_a_wrong_clock(off_by: i64) {
     let directory = tempfile::tempdir().unwrap();
-    let (library, path) = (clock_library(&directory), directory.path().join("offset"));
+    let (library, path) = (preload::library(directory.path(), "clock"), directory.path().join("offset"));
     let file = std::fs::File::create(&path).unwrap();
     let set_clocks = |off_by: i64| file.write_all_at(&off_by.to_ne_bytes(), 0).unwrap();
     let wrong = || vec![("LD_PRELOAD", library.clone().into()), ("CLOCK_FILE", path.clone().into())];

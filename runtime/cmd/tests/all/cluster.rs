@@ -11,6 +11,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use crate::node_directory::NodeDirectory;
 use crate::privileges::Privileges;
+use crate::shared_code;
 
 /// Far longer than any test takes, even on a busy machine.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -96,6 +97,7 @@ impl Cluster {
     pub(crate) async fn start_as(privileges: Privileges, extra: &[&str]) -> Self {
         let mut cluster = Self::new(privileges, extra);
         cluster.directory.assign_loopback_ranges();
+        shared_code::copy_to(&cluster.data_dir());
         cluster.resume().await;
         cluster
     }
@@ -283,7 +285,7 @@ pub(crate) async fn client_of(kubeconfig: &Path) -> Result<kube::Client, Box<dyn
 
 pub(crate) async fn config_of(kubeconfig: &Path) -> Result<kube::Config, Box<dyn std::error::Error>> {
     // The first test installs it for the process.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(sampan_http::tls::provider().install_default());
     let config = Kubeconfig::read_from(kubeconfig)?;
     Ok(kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?)
 }

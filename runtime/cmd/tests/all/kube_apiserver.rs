@@ -140,7 +140,7 @@ impl Drop for KubeApiserver {
 
 fn client(port: u16) -> kube::Client {
     // The first test installs it for the process.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(sampan_http::tls::provider().install_default());
     let mut config = kube::Config::new(format!("https://127.0.0.1:{port}").parse().unwrap());
     config.accept_invalid_certs = true;
     config.auth_info.token = Some(TOKEN.to_owned().into());

@@ -13,6 +13,7 @@ use crate::cluster::{
 };
 use crate::node_directory::NodeDirectory;
 use crate::privileges::Privileges;
+use crate::shared_code;
 
 /// The binary of a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,6 +154,7 @@ impl Machine {
     pub(crate) fn spawn(&mut self) {
         if !self.arguments.iter().any(|argument| argument == "--disable-agent") {
             self.directory.assign_loopback_ranges();
+            shared_code::copy_to(&self.data_dir());
         }
         self.spawn_again();
     }

@@ -40,7 +40,7 @@ impl Request {
 
     async fn exchange(&self) -> Result<(u16, String), Box<dyn Error>> {
         // The first test installs it for the process.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(sampan_http::tls::provider().install_default());
         let origin = format!("{}://{}", self.url.scheme().unwrap(), self.url.authority().unwrap());
         let mut config = kube::Config::new(origin.parse()?);
         config.accept_invalid_certs = true;

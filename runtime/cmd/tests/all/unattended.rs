@@ -15,6 +15,8 @@ use crate::agents::{create, joining, node_ready, ready, until};
 use crate::cluster::{client_of, is_ready, phase_of, range, services};
 use crate::lab::Lab;
 use crate::machine::Machine;
+use crate::preload;
+use crate::request::Request;
 
 /// A sole server with a node; not started yet.
 pub(crate) fn gateway(arguments: &[&str]) -> Machine {
@@ -111,10 +113,7 @@ async fn stray_entries_and_another_host_name_stop_neither_a_server_nor_an_agent(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_in_volumes_are_read_on_a_kernel_without_newer_system_calls() {
     let directory = tempfile::tempdir().unwrap();
-    let library = directory.path().join("old_kernel.so");
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/old_kernel.c");
-    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).output();
-    assert!(compiled.as_ref().is_ok_and(|output| output.status.success()), "{compiled:?}");
+    let library = preload::library(directory.path(), "old_kernel");
     let mut server = gateway(&[]);
     server.set_environment(vec![("LD_PRELOAD", library.into())]);
     server.start().await;
@@ -132,6 +131,33 @@ async fn files_in_volumes_are_read_on_a_kernel_without_newer_system_calls() {
     let state = pod.status.unwrap().container_statuses.unwrap().remove(0).state.unwrap();
     assert_eq!(state.terminated.unwrap().message.as_deref(), Some("ahoy\n"));
     server.ok(&["snapshot", "save", directory.path().join("snapshot").to_str().unwrap()]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scan_of_the_page_map_that_overlooks_pages_is_turned_off_with_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    let library = preload::library(directory.path(), "wrong_page_scan");
+    let mut server = gateway(&[]);
+    server.set_environment(vec![("LD_PRELOAD", library.into())]);
+    server.start().await;
+    let client = server.client().await;
+    let mut manifest = web();
+    manifest["metadata"]["annotations"] = json!({"sampan.dev/reuse-instances": "false"});
+    create(&client, &server, manifest).await;
+    let pod = ready(&client, &server, "web").await;
+    let scans = || server.errors().matches("the page map was scanned").count();
+    let scans_of_the_probe = scans();
+    assert!(
+        server.errors().contains("a new instance found a byte of the previous one"),
+        "{}",
+        server.errors()
+    );
+
+    let url = format!("http://{}:8080/healthz", pod.status.unwrap().pod_ip.unwrap());
+    for _ in 0..10 {
+        assert_eq!(Request::get(&url).send().await, Ok((200, "ok\n".to_owned())));
+    }
+    assert_eq!(scans(), scans_of_the_probe);
 }
 
 fn with_claim(name: &str, command: &str) -> Value {

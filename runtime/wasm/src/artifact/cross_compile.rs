@@ -118,11 +118,12 @@ mod tests {
     use crate::artifact::CompilerProcess;
     use crate::engine::Engines;
 
+    const MODULE: &str = r#"(module (memory 1) (func (export "_start")))"#;
+
     /// Imports an image into `directory`, and opens the store with a compiler that the kernel kills for memory.
     fn small_node(directory: &Path) -> (ImageStore, StoredImage) {
         let file = directory.join("a.wasm");
-        std::fs::write(&file, wat::parse_str(r#"(module (memory 1) (func (export "_start")))"#).unwrap())
-            .unwrap();
+        std::fs::write(&file, wat::parse_str(MODULE).unwrap()).unwrap();
         let image = Library::open(&directory.join("images")).unwrap().import("a", &file).unwrap();
         let compiler = Compiler::Process(CompilerProcess {
             program: "/bin/sh".into(),
@@ -173,6 +174,26 @@ mod tests {
         let (images, copy) = (directory.path().join("images"), directory.path().join("copy"));
         assert!(copy_own_code(&images, &image.module.digest, &own, &copy));
         store.adopt_code(&image.module.digest, &copy).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn code_of_another_patch_release_of_wasmtime_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, image) = small_node(directory.path());
+        let module = wat::parse_str(MODULE).unwrap();
+        let file = directory.path().join("code");
+        let adopt = async |config: &wasmtime::Config| {
+            let code = Engine::new(config).unwrap().precompile_module(&module).unwrap();
+            std::fs::write(&file, code).unwrap();
+            store.adopt_code(&image.module.digest, &file).await
+        };
+
+        // The code in the bundles of sampan 0.5 names only wasmtime's major version.
+        let mut earlier = config(EngineClass::Command);
+        earlier.module_version(wasmtime::ModuleVersionStrategy::WasmtimeVersion).unwrap();
+        let refused = adopt(&earlier).await.unwrap_err();
+        assert!(matches!(&refused, ArtifactError::Incompatible(why) if why.contains("version")), "{refused}");
+        adopt(&config(EngineClass::Command)).await.unwrap();
     }
 
     #[tokio::test]

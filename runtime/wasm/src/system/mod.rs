@@ -52,6 +52,11 @@ sampan_util::by_system! {
     /// Whether a directory is on a file system in memory.
     pub(crate) fn is_in_memory(directory: &Path) -> bool;
 
+    /// Whether the kernel can list the pages that an instance has changed.
+    pub(crate) fn has_page_scan() -> bool;
+    /// Asks the kernel to move memory to swap space, if there is any. `memory` must begin at a page.
+    pub(crate) fn page_out(memory: &mut [u8]);
+
     /// Opens a directory to look up its entries. Fails if there is a link on its absolute path.
     pub(crate) fn open_without_links(directory: &Path) -> io::Result<File>;
     /// The type of an entry below a directory, if the kernel finds it without a disk or another file system. Fails with

@@ -70,6 +70,12 @@ pub(super) fn descriptor_path(_: &File) -> Option<PathBuf> {
     None
 }
 
+pub(super) fn has_page_scan() -> bool {
+    false
+}
+
+pub(super) fn page_out(_: &mut [u8]) {}
+
 /// macOS has no such file system, unless an administrator mounts one.
 pub(super) fn is_in_memory(_: &Path) -> bool {
     false

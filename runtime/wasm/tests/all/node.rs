@@ -135,7 +135,7 @@ impl Node {
         let engine = self.runtime.engines().get(engine_class(bytes));
         let kind = match flavor {
             Flavor::CoreP1 => ArtifactKind::CoreCommand(Module::new(engine, bytes).unwrap()),
-            _ => ArtifactKind::Component(Component::new(engine, bytes).unwrap()),
+            _ => ArtifactKind::Component(compile_once(engine, bytes)),
         };
         let id = format!("sha256:{}", self.serial.fetch_add(1, Relaxed));
         let config = ImageConfig {

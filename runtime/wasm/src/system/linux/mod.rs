@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use cap_primitives::fs::FollowSymlinks;
 use rustix::fs::{Advice, FileType, MemfdFlags, Mode, OFlags, ResolveFlags, SealFlags, StatVfsMountFlags};
 use rustix::io::{Errno, ReadWriteFlags};
+use rustix::mm::{self, madvise};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Socket};
 
@@ -70,6 +71,19 @@ pub(super) fn descriptor_path(file: &File) -> Option<PathBuf> {
 
 pub(super) fn is_in_memory(directory: &Path) -> bool {
     rustix::fs::statfs(directory).is_ok_and(|disk| i128::from(disk.f_type) == i128::from(libc::TMPFS_MAGIC))
+}
+
+/// This needs Linux 6.7.
+pub(super) fn has_page_scan() -> bool {
+    wasmtime::PoolingAllocationConfig::is_pagemap_scan_available()
+}
+
+#[allow(unsafe_code, reason = "rustix has no safe `madvise`")]
+pub(super) fn page_out(memory: &mut [u8]) {
+    // SAFETY: the range is that of a slice, and this advice does not change its content.
+    let advised = unsafe { madvise(memory.as_mut_ptr().cast(), memory.len(), mm::Advice::LinuxPageOut) };
+    // The kernel refuses memory that is locked, which it never swaps out either.
+    let _ = advised;
 }
 
 pub(super) fn open_without_links(directory: &Path) -> io::Result<File> {

@@ -1,0 +1,47 @@
+//! The compiled code of the built-in images that most tests run. A debug build takes longer to compile them than most
+//! tests take, so they are compiled once, and each node starts with a copy of that cache, as a device does whose disk was
+//! prepared from an image.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use crate::cluster::{binary, program_as};
+use crate::privileges::Privileges;
+
+const IMAGES: [&str; 3] = ["sampan/hello", "sampan/hello-http", "sampan/toolbox"];
+/// The cache of compiled code in a data directory.
+const CACHE: &str = "images/compiled";
+
+/// A data directory with the code. It outlives the run: sampan itself decides whether that code is still valid.
+static PREPARED: LazyLock<PathBuf> = LazyLock::new(|| {
+    let data_dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("shared-code");
+    // Another process that compiled the same images would replace files while this one copies them.
+    let lock = fs::File::create(data_dir.with_extension("lock")).unwrap();
+    lock.lock().unwrap();
+    let mut pull = program_as(Privileges::Ordinary, binary());
+    let output = pull.args(["image", "pull"]).args(IMAGES).arg("--data-dir").arg(&data_dir).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    data_dir
+});
+
+/// Gives a data directory the code, unless it has a cache already.
+pub(crate) fn copy_to(data_dir: &Path) {
+    let cache = data_dir.join(CACHE);
+    if !cache.exists() {
+        copy_directory(&PREPARED.join(CACHE), &cache);
+    }
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    sampan_util::file::make_private_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let copy = to.join(entry.file_name());
+        if entry.file_type().unwrap().is_dir() {
+            copy_directory(&entry.path(), &copy);
+        } else {
+            fs::copy(entry.path(), copy).unwrap();
+        }
+    }
+}
