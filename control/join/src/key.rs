@@ -83,7 +83,8 @@ impl MachineKey {
         if let Some(pem) = files::read(&path)? {
             return Self::from_pem(&pem, &path);
         }
-        let key = KeyPair::generate().map_err(|source| JoinError::Key { path: path.clone(), source })?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(|source| JoinError::Key { path: path.clone(), source })?;
         files::write(&path, &key.serialize_pem())?;
         Ok(Self { key })
     }

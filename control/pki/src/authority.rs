@@ -99,7 +99,7 @@ impl Authority {
     /// A new authority, which does not expire.
     pub(crate) fn create(name: &str, now: Timestamp) -> Result<Self, PkiError> {
         let bad = |source| PkiError::Certificate { what: name.to_owned(), source };
-        let key = KeyPair::generate().map_err(bad)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(bad)?;
         // The number makes the names of two clusters' authorities differ, so that a client with the
         // wrong one gets a clear error.
         let certificate_pem =
@@ -124,7 +124,7 @@ impl Authority {
     /// A CA as earlier versions created it in 1970.
     #[cfg(test)]
     pub(crate) fn expired(name: &str) -> Identity {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let [start, end] = ["2000-01-01T00:00:00Z", "1979-12-30T00:00:00Z"].map(|time| time.parse().unwrap());
         let certificate_pem = self_signed(name, &key, Validity { start, end }).unwrap();
         Identity { certificate_pem, key_pem: key.serialize_pem() }
@@ -158,7 +158,7 @@ impl Authority {
         now: Timestamp,
         life: SignedDuration,
     ) -> Result<Identity, PkiError> {
-        let key = KeyPair::generate()
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
             .map_err(|source| PkiError::Certificate { what: "a new key".to_owned(), source })?;
         let certificate_pem = self.certify(subject, &key, Validity::since_long_ago(now, life))?;
         Ok(Identity { certificate_pem, key_pem: key.serialize_pem() })

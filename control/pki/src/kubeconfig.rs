@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn the_key_is_an_ec_private_key_that_names_its_curve() {
-        let pair = rcgen::KeyPair::generate().unwrap();
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let identity = Identity { certificate_pem: String::new(), key_pem: pair.serialize_pem() };
         let value: serde_json::Value =
             serde_saphyr::from_str(&kubeconfig("https://a", "ca", "admin", &identity)).unwrap();

@@ -158,7 +158,7 @@ pub(crate) fn load_or_create_key(store: &PemStore, file: &str) -> Result<KeyPair
     }
     store.set_aside(file)?;
     let bad = |source| PkiError::Certificate { what: file.to_owned(), source };
-    let key = KeyPair::generate().map_err(bad)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(bad)?;
     store.write_private(file, &key.serialize_pem())?;
     Ok(key)
 }

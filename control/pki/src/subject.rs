@@ -78,7 +78,11 @@ mod tests {
         params.distinguished_name.push(DnType::CommonName, "dev");
         params.distinguished_name.push(DnType::OrganizationName, first);
         params.distinguished_name.push(DnType::CustomDnType(ORGANIZATION.to_vec()), second);
-        params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()
+        params
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
+            .pem()
+            .unwrap()
     }
 
     #[test]

@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn a_server_whose_clock_is_years_off_accepts_machines_and_people_with_valid_certificates() {
         let pki = Pki::in_memory(ServingNames::new([], [])).unwrap();
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         let machine = pki.issue_machine(MachineRole::Node, "n1", &request).unwrap();
         let person = pki.issue_client("jane", &["devs"]).unwrap().certificate_pem;
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn a_requested_certificate_begins_at_its_issue_and_is_accepted_by_clocks_that_are_behind() {
         let pki = Pki::in_memory(ServingNames::new([], [])).unwrap();
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         let pem = pki.issue_requested(&request, Some(jiff::SignedDuration::from_hours(1))).unwrap();
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();

@@ -119,7 +119,7 @@ fn read(secret: &Secret) -> Result<CertifiedKey, SecretError> {
 
 fn self_signed() -> Option<Arc<CertifiedKey>> {
     let make = || -> Result<CertifiedKey, Box<dyn std::error::Error>> {
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = rcgen::CertificateParams::new(Vec::new())?;
         params.distinguished_name.push(rcgen::DnType::CommonName, NAME);
         let certificate = params.self_signed(&key)?;

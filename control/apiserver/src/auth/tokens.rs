@@ -156,7 +156,7 @@ mod tests {
     use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 
     fn authority(issuer: &str) -> (TokenAuthority, rcgen::KeyPair) {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let made =
             TokenAuthority::new(&key.serialize_pem(), &key.public_key_pem(), issuer, vec!["api".into()])
                 .unwrap();

@@ -264,7 +264,7 @@ async fn connections_of_another_protocol_are_handed_over() {
     let chain = adopted.recv().await.unwrap();
     assert_eq!(chain, [CertificateDer::from_pem_slice(jane.certificate_pem.as_bytes()).unwrap()]);
     // With its machine certificate, which another authority signed, a server shows that one there.
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let request = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
     let certificate = request.self_signed(&key).unwrap();
     let machine = Identity { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() };
@@ -307,7 +307,7 @@ async fn a_revoked_machine_is_refused_and_its_connections_are_closed() {
     .await;
     let served = serve(cluster).await;
     let machine = |name: &str| {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         let pki = &served.cluster.pki;
         let certificate_pem = pki.issue_machine(MachineRole::Node, name, &request).unwrap();
@@ -359,7 +359,7 @@ async fn a_revoked_machine_is_refused_and_its_connections_are_closed() {
 async fn a_server_whose_clock_is_years_ahead_takes_machines_and_no_expired_people() {
     let served = served().await;
     let pki = &served.cluster.pki;
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let certificate_pem = pki.issue_machine(MachineRole::Node, "n1", &request).unwrap();
     let (machine, person) = (Identity { certificate_pem, key_pem: key.serialize_pem() }, pki.admin());

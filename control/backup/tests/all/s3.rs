@@ -253,7 +253,7 @@ async fn with_tls_the_authority_that_was_named_counts_and_no_other() {
     // As `openssl req -x509` makes it: the server's own certificate is marked as a CA.
     let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let signing_key = rcgen::KeyPair::generate().unwrap();
+    let signing_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let key = rcgen::CertifiedKey { cert: params.self_signed(&signing_key).unwrap(), signing_key };
     let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let connections = Arc::new(AtomicUsize::new(0));

@@ -53,7 +53,7 @@ impl Authority {
     fn new() -> Self {
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let root = params.self_signed(&key).unwrap().der().clone();
         Self { issuer: Issuer::new(params, key), root }
     }
@@ -62,7 +62,7 @@ impl Authority {
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         (vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
     }
@@ -89,11 +89,13 @@ async fn greet(address: SocketAddr, config: ClientConfig) -> std::io::Result<()>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn elsewhere_clients_must_show_a_certificate_that_may() {
-    let _ = sampan_http::tls::provider().install_default();
+    let provider = Arc::new(sampan_http::tls::provider());
     let (authority, stranger) = (Authority::new(), Authority::new());
     let (chain, private) = authority.sign("localhost");
-    let verifier = WebPkiClientVerifier::builder(authority.roots()).build().unwrap();
-    let config = ServerConfig::builder().with_client_cert_verifier(verifier);
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(authority.roots(), provider.clone()).build().unwrap();
+    let config = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
+    let config = config.unwrap().with_client_cert_verifier(verifier);
     let config = Arc::new(config.with_single_cert(chain, private).unwrap());
     let (admin, admin_key) = authority.sign("admin");
     let allowed = admin.clone();
@@ -113,7 +115,9 @@ async fn elsewhere_clients_must_show_a_certificate_that_may() {
     let served = tokio::spawn(server.serve(listener, stop.clone()));
 
     let client = |shows: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>| {
-        let builder = ClientConfig::builder().with_root_certificates(authority.roots());
+        let builder =
+            ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
+        let builder = builder.unwrap().with_root_certificates(authority.roots());
         let mut config = match shows {
             Some((chain, private)) => builder.with_client_auth_cert(chain, private).unwrap(),
             None => builder.with_no_client_auth(),

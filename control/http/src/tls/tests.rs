@@ -16,8 +16,10 @@ const HOST: &str = "server.test";
 
 /// A certificate and its key in one PEM file, signed by the first certificate of `issuer` or by itself.
 fn certificate(issuer: Option<&str>, change: impl FnOnce(&mut CertificateParams)) -> String {
-    let (key, mut params) =
-        (KeyPair::generate().unwrap(), CertificateParams::new([HOST.to_owned()]).unwrap());
+    let (key, mut params) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        CertificateParams::new([HOST.to_owned()]).unwrap(),
+    );
     params.distinguished_name.push(DnType::CommonName, if issuer.is_some() { "server" } else { "root" });
     change(&mut params);
     let certificate = match issuer {

@@ -133,7 +133,7 @@ fn newer_authorities_are_taken_over_and_found_again() {
 #[test]
 fn a_machines_certificate_is_over_its_own_key() {
     let pki = Pki::in_memory(names()).unwrap();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let pem = pki.issue_machine(MachineRole::Node, "n1", &request).unwrap();
     assert!(pki.has_signed(&pem).unwrap());

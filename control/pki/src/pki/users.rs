@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn a_revoked_key_gets_no_certificate() {
         let pki = Pki::in_memory(ServingNames::new([], [])).unwrap();
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         let first = facts(&pki.issue_requested(&request, None).unwrap());
         assert!(first.issued.is_some() && pki.ledger().unrecorded().contains(&first));

@@ -23,7 +23,8 @@ fn authority() -> Authority {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.distinguished_name.push(DnType::CommonName, "test authority");
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
 }
 
 fn identity(authority: &Authority, name: &str) -> Identity {
@@ -32,7 +33,7 @@ fn identity(authority: &Authority, name: &str) -> Identity {
     params.distinguished_name.push(DnType::CommonName, format!("sampan:server:{name}"));
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let chain = params.signed_by(&key, authority).unwrap().pem();
     Identity::new(Credentials::from_pem(&chain, &key.serialize_pem(), &authority.pem()).unwrap()).unwrap()
 }

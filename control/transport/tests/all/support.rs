@@ -35,7 +35,13 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+        Self(
+            CertifiedIssuer::self_signed(
+                params,
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            )
+            .unwrap(),
+        )
     }
 
     pub(crate) fn pem(&self) -> String {
@@ -55,7 +61,13 @@ pub(crate) struct Machine {
 impl Machine {
     pub(crate) fn new(role: Role, name: &'static str) -> Self {
         let usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
-        Self { key: KeyPair::generate().unwrap(), role, name, valid: (TODAY - 10, TODAY + 355), usages }
+        Self {
+            key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            role,
+            name,
+            valid: (TODAY - 10, TODAY + 355),
+            usages,
+        }
     }
 
     pub(crate) fn key_id(&self) -> KeyId {

@@ -42,7 +42,13 @@ impl Authority {
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+        Self(
+            CertifiedIssuer::self_signed(
+                params,
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            )
+            .unwrap(),
+        )
     }
 
     fn credentials(&self, role: Role, name: &str, key: &KeyPair) -> Credentials {
@@ -129,7 +135,7 @@ pub struct TestServer {
 
 impl TestServer {
     pub async fn start(authority: &Authority, name: &str, storage: Arc<dyn Storage>) -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let credentials = authority.credentials(Role::Server, name, &key);
         let key = KeyId::of_spki(&key.subject_public_key_info());
         let peers = Arc::new(Peers { view: watch::Sender::default(), own: Mutex::default() });
@@ -262,12 +268,16 @@ pub const FAST: Timing = Timing {
 };
 
 pub fn node_endpoint(authority: &Authority, name: &str) -> Endpoint {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     endpoint(authority.credentials(Role::Node, name, &key), "127.0.0.1:0".parse().unwrap())
 }
 
 pub fn metered_endpoint(authority: &Authority, name: &str) -> Endpoint {
-    let credentials = authority.credentials(Role::Node, name, &KeyPair::generate().unwrap());
+    let credentials = authority.credentials(
+        Role::Node,
+        name,
+        &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     let (listen, identity) = ("127.0.0.1:0".parse().unwrap(), Identity::new(credentials).unwrap());
     let mut config = EndpointConfig::new(listen, identity, [7; 64], Arc::new(TestClock(None)));
     config.set_metered(None);

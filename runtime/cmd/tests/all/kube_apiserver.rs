@@ -81,7 +81,7 @@ impl KubeApiserver {
         let directory = tempfile::tempdir().unwrap();
         let port = free_port();
         let tokens = directory.path().join("tokens.csv");
-        let pair = rcgen::KeyPair::generate().unwrap();
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let (key, public) = (directory.path().join("key.pem"), directory.path().join("public.pem"));
         std::fs::write(&key, pair.serialize_pem()).unwrap();
         std::fs::write(&public, pair.public_key_pem()).unwrap();

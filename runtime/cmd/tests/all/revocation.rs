@@ -54,7 +54,10 @@ fn issue_as_before(server: &Machine, directory: &Path, user: &str) -> PathBuf {
     let read = |name: &str| std::fs::read_to_string(server.data_dir().join("tls").join(name)).unwrap();
     let ca_key = rcgen::KeyPair::from_pem(&read("client-ca.key")).unwrap();
     let issuer = rcgen::Issuer::from_ca_cert_pem(&read("client-ca.crt"), ca_key).unwrap();
-    let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+    let (key, mut params) = (
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        rcgen::CertificateParams::default(),
+    );
     params.distinguished_name.push(rcgen::DnType::CommonName, user);
     params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:masters");
     params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];

@@ -25,13 +25,16 @@ fn ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
 }
 
 /// A certificate and its key in one PEM file.
 fn issue(ca: &CertifiedIssuer<'_, KeyPair>, name: &str) -> String {
-    let (key, mut params) =
-        (KeyPair::generate().unwrap(), CertificateParams::new([HOST.to_owned()]).unwrap());
+    let (key, mut params) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        CertificateParams::new([HOST.to_owned()]).unwrap(),
+    );
     params.distinguished_name.push(DnType::CommonName, name);
     params.signed_by(&key, ca).unwrap().pem() + &key.serialize_pem()
 }

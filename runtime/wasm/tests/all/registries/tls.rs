@@ -14,7 +14,7 @@ use super::{Layout, Node, module};
 pub(crate) fn self_signed(host: &str) -> (TlsAcceptor, String) {
     let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.self_signed(&key).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(sampan_http::tls::provider()))
         .with_safe_default_protocol_versions()
