@@ -34,6 +34,6 @@ for guest in "${@%/Cargo.toml}"; do
     *) build "$guest" wasm32-wasip2 "$guest" ;;
   esac
   [ "$guest" != testguest ] || build testguest wasm32-wasip1 testguest-core
-  [ -n "${OUT:-}" ] || ../.ci/source-hash write "modules/$guest"
+  [ -n "${OUT:-}" ] || ../.ci/checks/source-hash write "modules/$guest"
 done
 ls -l "$out"

@@ -32,4 +32,4 @@ if (size > limit) {
   console.error(`more than ${limit} bytes compressed`);
   process.exit(1);
 }
-execFileSync("../.ci/source-hash", ["write", "ui"], { stdio: "inherit" });
+execFileSync("../.ci/checks/source-hash", ["write", "ui"], { stdio: "inherit" });

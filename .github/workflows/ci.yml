@@ -41,7 +41,7 @@ jobs:
           # Ubuntu denies ordinary users the capabilities in their user namespaces; Debian does not.
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       # The checks are written for the packages of Debian 12. A minimal system also shows when they need one that they do not install.
-      - run: .ci/bare-debian /var/tmp/debian user sh -c '.ci/run && .ci/deep integration'
+      - run: .ci/setup/bare-debian /var/tmp/debian user sh -c '.ci/run && .ci/deep integration'
 
   advisories:
     runs-on: ubuntu-24.04
@@ -51,4 +51,4 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/rust
-      - run: .ci/deny advisories
+      - run: .ci/checks/deny advisories

@@ -3,7 +3,7 @@
 //!
 //! `SIM_SEEDS=3000` runs so many seeds, `SIM_FROM=n` from `n` on; `SIM_SEED=n` replays one, aloud
 //! with `SIM_TRACE=1`. Each seed runs on one thread of a process of its own (libraries count things
-//! per process) and always the same way, however it was compiled: `--config .ci/simulation.toml`
+//! per process) and always the same way, however it was compiled: `--config .ci/checks/simulation.toml`
 //! makes seeds ten times as fast, and compiling slower.
 #![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 #![allow(

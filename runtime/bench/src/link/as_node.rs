@@ -1,5 +1,5 @@
 //! Sends requests with the key of a stopped agent, over a node's own kind of connection but without the agent's checks.
-//! `.ci/fleet-scenario` shows with it what a node's key may read and reach.
+//! `.ci/network/fleet-scenario` shows with it what a node's key may read and reach.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -317,7 +317,7 @@ async fn shop_database() {
     cluster.stop();
 }
 
-/// Lisbon has no gateway here. `.ci/fleet-scenario` goes on with updates, and with requests at each site.
+/// Lisbon has no gateway here. `.ci/network/fleet-scenario` goes on with updates, and with requests at each site.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fleet() {
     let (vendor, server) = (Vendor::new(), first(&[]).await);

@@ -1,4 +1,0 @@
-apiVersion: v2
-name: greeter
-description: What .ci/helm-scenario installs
-version: 1.0.0
