@@ -1,4 +1,4 @@
-# The application scenario for one node, after .ci/harness/emulation.sh: a Deployment behind a Service is changed, broken, mended,
+# The application scenario for one node, after emulation.sh: a Deployment behind a Service is changed, broken, mended,
 # scaled and restarted, and commands meet their limits. It uses only small guests, which compile quickly under emulation.
 # shellcheck shell=bash disable=SC2016,SC2154
 
@@ -68,17 +68,18 @@ command_steps() {
   step "and deleted" deleted k delete pod busy --grace-period 1
 }
 
-# application ARCHITECTURE URL: the whole scenario. URL leads to the node port 30080, and the caller's function `crash`
-# kills the node and starts it again.
+# application ARCHITECTURE URL: the whole scenario. URL leads to the node port 30080. The caller's function `boot` starts the
+# process "node", and has done so once.
 application() {
   fetch=(curl -sSf --max-time 100 "$2")
   soon "the node is ready, with the label of $1" ' Ready' k get nodes -l "kubernetes.io/arch=$1"
   step "its status names the processor" "^$1\$" k get nodes -o 'jsonpath={.items[0].status.nodeInfo.architecture}'
   step "so does the API" "\"linux/$1\"" k get --raw /version
-  soon "pods can be created" '^default' k get serviceaccount default
+  await_cluster
   deployment_steps
   command_steps
-  crash
+  stop node KILL
+  boot
   soon "after a crash the Service responds again" Servus "${fetch[@]}"
   soon "and all pods are back" 'web +5/5' k get deployment web
   step "the Deployment is deleted" deleted k delete deployment web

@@ -6,7 +6,7 @@ script=$(realpath "$0")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
 # The scenarios in Python import their harness from there, and mypy finds it there.
-export PYTHONPATH=$PWD/.ci/harness MYPYPATH=$PWD/.ci/harness
+export PYTHONPATH=$PWD/.ci/harness MYPYPATH=$PWD/.ci/harness PYTHONDONTWRITEBYTECODE=1
 # Debian leaves these out of an ordinary user's PATH.
 [[ :$PATH: == *:/usr/sbin:* ]] || PATH+=:/usr/sbin:/sbin
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/sampan-ci
@@ -79,6 +79,26 @@ rust_program() {
   fi
   echo "$root/bin/$1"
 }
+# conda_programs PROGRAM...: puts the programs of .ci/requirements/conda-linux-64.txt first on the PATH, if this is x86-64 Linux with
+# micromamba. Returns whether the named ones are on the PATH then, which may also be the machine's own.
+conda_programs() {
+  local directory=$cache/conda lock=.ci/requirements/conda-linux-64.txt program
+  if command -v micromamba >/dev/null && [ "$(uname -sm)" = "Linux x86_64" ]; then
+    # The copy is made last, so that an interrupted installation is repeated.
+    if ! cmp -s "$lock" "$directory/installed"; then
+      rm -rf "$directory"
+      micromamba create -q -y -p "$directory" --override-channels -c conda-forge --file "$lock" >&2 || exit 1
+      cp "$lock" "$directory/installed"
+    fi
+    PATH=$directory/bin:$PATH
+  fi
+  for program; do command -v "$program" >/dev/null || return 1; done
+}
+install_node() {
+  conda_programs node npm && node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' && return
+  echo "missing: Node.js 20 or later (Debian 12 has 18: install micromamba, or Node.js itself)" >&2
+  exit 1
+}
 # A container runtime, a registry, and the programs that the tests' Linux images are made of.
 install_linux() {
   install containerd containerd runc; install docker-registry docker-registry; install ip iproute2
@@ -143,8 +163,7 @@ application() {
 }
 # network_scenario KUBECTL PART...: parts of .ci/network/network-scenario.
 network_scenario() {
-  install ip iproute2; install nft nftables; install ping iputils-ping; install python3 python3
-  install sysctl procps
+  install nft nftables; install ping iputils-ping
   if [ -e /proc/net/if_inet6 ] && unshare --mount --net true 2>/dev/null; then
     for part in "${@:2}"; do .ci/network/network-scenario "$target/debug/sampan" "$1" "$part"; done
   else
