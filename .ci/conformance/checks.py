@@ -8,6 +8,7 @@ import time
 import traceback
 from fractions import Fraction
 
+import harness
 from client import Refused
 
 CHECKS = []
@@ -86,17 +87,7 @@ def refused(code, act, text=""):
 
 def eventually(holds, what, seconds=120):
     """Asks until something true comes back, and returns it."""
-    end = time.monotonic() + seconds
-    while True:
-        try:
-            found, why = holds(), "no"
-        except (AssertionError, Refused) as not_yet:
-            found, why = None, not_yet
-        if found:
-            return found
-        if time.monotonic() > end:
-            raise AssertionError(f"{what}: not within {seconds} seconds ({why})")
-        time.sleep(0.1)
+    return harness.until(what, holds, seconds, 0.1, (AssertionError, Refused))
 
 
 SUFFIXES = {"": 1, "m": Fraction(1, 1000), "k": 10**3, "M": 10**6, "G": 10**9, "Ki": 2**10, "Mi": 2**20, "Gi": 2**30}
@@ -117,15 +108,14 @@ def same_quantities(found, wanted, what=""):
 
 
 def run(world, wanted, slow, workers=6):
-    """Runs the checks, prints a line for each, and returns how many failed."""
+    """Runs the checks, and prints a line for each."""
     unknown = {*wanted} - {name for one in CHECKS for name in (one[0], f"{one[0]}.{one[2].__name__}")}
     if unknown:
-        raise SystemExit(f"FAILED  unknown area or check: {', '.join(sorted(unknown))}")
+        raise harness.Failure(f"unknown area or check: {', '.join(sorted(unknown))}")
     chosen = [one for one in CHECKS if (not wanted or {one[0], f"{one[0]}.{one[2].__name__}"} & {*wanted}) and (slow or not one[4])]
     if slow == "only":
         chosen = [one for one in chosen if one[4]]
     printing = threading.Lock()
-    failed = []
 
     def judge(one):
         area, text, function = one[:3]
@@ -142,11 +132,11 @@ def run(world, wanted, slow, workers=6):
         except Exception:
             trouble = trouble or traceback.format_exc(limit=-3)
         with printing:
-            took = time.monotonic() - began
-            print(f"{'FAILED' if trouble else 'ok    '}  {area}: {text} ({took:.1f} s)", flush=True)
+            line = f"{area}: {text} ({time.monotonic() - began:.1f} s)"
             if trouble:
-                failed.append(text)
-                print("\n".join("        | " + line[:600] for line in trouble.splitlines()[:12]), flush=True)
+                harness.failed(line, "\n".join(trouble.splitlines()[:12]))
+            else:
+                harness.passed(line)
 
     with concurrent.futures.ThreadPoolExecutor(workers) as pool:
         # Those that take longest begin first.
@@ -154,5 +144,3 @@ def run(world, wanted, slow, workers=6):
     for one in chosen:
         if one[3]:
             judge(one)
-    print(f"{len(chosen) - len(failed)} passed, {len(failed)} failed")
-    return len(failed)

@@ -1,17 +1,15 @@
 """A client of the API that asks as client-go does: typed kinds by protobuf, others as JSON, answers always as JSON."""
 
-import base64
 import http.client
 import json
 import queue
 import ssl
-import subprocess
-import tempfile
 import threading
 import time
 import urllib.parse
 
 import protobuf
+from harness import ApiError
 
 MERGE = "application/merge-patch+json"
 STRATEGIC = "application/strategic-merge-patch+json"
@@ -20,7 +18,7 @@ APPLY = "application/apply-patch+yaml"
 PROTOBUF = "application/vnd.kubernetes.protobuf"
 
 
-class Refused(Exception):
+class Refused(ApiError):
     """An answer that is no success, with its `Status`."""
 
     def __init__(self, code, body):
@@ -47,20 +45,6 @@ class Client:
     def __init__(self, address, context, headers=None):
         self.address, self.context, self.headers = address, context, headers or {}
         self.local = threading.local()
-
-    @staticmethod
-    def of(kubectl, kubeconfig):
-        """The user of a kubeconfig's context."""
-        text = subprocess.check_output([kubectl, "--kubeconfig", kubeconfig, "config", "view", "--raw", "-o", "json"])
-        config = json.loads(text)
-        cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
-        context = ssl.create_default_context(cadata=base64.b64decode(cluster["certificate-authority-data"]).decode())
-        with tempfile.NamedTemporaryFile() as file:
-            file.write(base64.b64decode(user["client-certificate-data"]) + b"\n")
-            file.write(base64.b64decode(user["client-key-data"]))
-            file.flush()
-            context.load_cert_chain(file.name)
-        return Client(urllib.parse.urlsplit(cluster["server"]).netloc, context)
 
     def acting_as(self, user, groups, uid=""):
         """The same user, who impersonates another one."""

@@ -6,9 +6,9 @@ import socket
 import time
 from pathlib import Path
 
-from api_client import UNAVAILABLE
-from day_lab import AGENT_ADDRESS, SERVER_ADDRESS, Failure, Lab, eventually, run
+from day_lab import AGENT_ADDRESS, SERVER_ADDRESS, Lab, eventually
 from day_work import CONFIG_MAPS, TEMPORARY, Step
+from harness import UNAVAILABLE, Failure, run
 
 # A port whose connections nobody reads; the Service `stuck` leads to it.
 STUCK_PORT = 8001

@@ -8,13 +8,12 @@ import re
 import shutil
 import subprocess
 import threading
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from api_client import UNAVAILABLE, Client, until
+from harness import UNAVAILABLE, Cluster, Failure, Word, isolate, run, until
 
 SERVER_ADDRESS = "198.51.100.1"
 AGENT_ADDRESS = "198.51.100.2"
@@ -23,33 +22,9 @@ CLONE_NEWNET = 0x40000000
 T = TypeVar("T")
 
 
-class Failure(Exception):
-    """Sampan has not done what it must."""
-
-
-def run(*command: str | Path, stdin: str = "", timeout: float = 300) -> str:
-    """Returns a command's output, or raises `Failure`."""
-    words = [str(word) for word in command]
-    try:
-        done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=timeout, check=False)
-    except subprocess.TimeoutExpired as error:
-        raise Failure(f"{' '.join(words)} has not ended") from error
-    if done.returncode != 0:
-        raise Failure(f"{' '.join(words)}: {(done.stdout + done.stderr)[-600:]}")
-    return done.stdout
-
-
 def eventually(what: str, look: Callable[[], T | None], timeout: float = 240) -> T:
     """Repeats a call until it returns something, whatever commands fail or fields are missing meanwhile."""
-    deadline, last = time.monotonic() + timeout, ""
-    while time.monotonic() < deadline:
-        try:
-            if found := look():
-                return found
-        except (Failure, KeyError, *UNAVAILABLE) as error:
-            last = f": {error!r}"
-        time.sleep(0.5)
-    raise Failure(f"timed out waiting for {what}{last}")
+    return until(what, look, timeout, 0.5, (Failure, KeyError, *UNAVAILABLE))
 
 
 def http_status(address: str, port: int, host: str = "localhost") -> int:
@@ -73,12 +48,12 @@ class Usage:
 class Machine:
     """A server or an agent; its name is its role."""
 
-    def __init__(self, name: str, work: Path, sampan: Path, memory: str) -> None:
-        self.name, self.directory = name, work / name
+    def __init__(self, name: str, cluster: Cluster, memory: str) -> None:
+        self.name, self.cluster, self.directory = name, cluster, cluster.work / name
         self.disk, self.image, self.clock = self.directory / "disk", self.directory / "disk.img", self.directory / "clock"
-        self.data, self.log, self.binary = self.disk / "sampan", self.directory / "log", self.directory / "sampan"
+        self.data, self.binary = cluster.data_dir(name), self.directory / "sampan"
         self.namespace = f"/run/netns/{name}"
-        self.options: list[str | Path] = []
+        self.options: list[Word] = []
         self.process: subprocess.Popen[bytes] | None = None
         # Set while the machine's neighbour pod must answer.
         self.is_serving = threading.Event()
@@ -88,7 +63,7 @@ class Machine:
         run("mkfs.ext4", "-q", "-m", "0", self.image)
         self.mount()
         # The cgroup pays for the pages of code that it reads first.
-        shutil.copy(sampan, self.binary)
+        shutil.copy(cluster.sampan, self.binary)
         with self.binary.open("rb") as file:
             os.fsync(file.fileno())
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
@@ -111,17 +86,14 @@ class Machine:
         clock = [f"LD_PRELOAD={glob.glob('/usr/lib/*/faketime/libfaketimeMT.so.1')[0]}", f"FAKETIME_TIMESTAMP_FILE={self.clock}"]
         clock += ["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
         enter = f'echo $$ >{self.cgroup}/cgroup.procs && ulimit -n 1024 && exec "$@"'
-        command: list[str | Path] = ["sh", "-c", enter, "sh", "nsenter", f"--net={self.namespace}", "env", *clock]
-        command += [self.binary, self.name, "--node-name", self.name, "--data-dir", self.data, *self.options]
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        program: list[Word] = ["sh", "-c", enter, "sh", "nsenter", f"--net={self.namespace}", "env", *clock, self.binary]
+        self.process = self.cluster.start_node(self.name, self.name, *self.options, program=program)
 
     def kill(self) -> None:
         self.is_serving.clear()
-        if process := self.process:
+        if self.process:
             self.process = None
-            process.kill()
-            process.wait()
+            self.cluster.kill(self.name)
 
     def enter_network(self) -> None:
         """Moves the calling thread into the machine's network namespace."""
@@ -155,55 +127,59 @@ class Machine:
     def remove(self) -> None:
         self.kill()
         run("umount", "--recursive", "--lazy", self.disk)
-        until("the end of the cgroup's processes", lambda: not (self.cgroup / "cgroup.procs").read_text())
+        until("the end of the cgroup's processes", lambda: not (self.cgroup / "cgroup.procs").read_text(), 600)
         self.cgroup.rmdir()
 
 
-class Lab:
-    """A server in this network namespace, and an agent in another one."""
+class Lab(Cluster):
+    """A server in this program's own network namespace, and an agent in another one."""
 
-    def __init__(self, work: Path, sampan: Path, server_memory: str, agent_memory: str) -> None:
-        self.work, self.sampan, self.kubeconfig = work, sampan, work / "kubeconfig.yaml"
-        os.environ.update(KUBECONFIG=str(self.kubeconfig), HOME=str(work), SAMPAN_CONTAINER_RUNTIME_ENDPOINT="none")
-        for name in ("http_proxy", "https_proxy", "all_proxy", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"):
-            os.environ.pop(name, None)
+    # The usual temporary directory may be in memory.
+    work_parent = "/var/tmp"
+    keeps_work_after_failure = True
+
+    def __init__(self, title: str, sampan: Path, server_memory: str, agent_memory: str) -> None:
         # The machines' records of their mounts stay out of this one's files.
-        for directory in ("/run", "/etc/sampan"):
-            Path(directory).mkdir(exist_ok=True)
-            run("mount", "-t", "tmpfs", "tmpfs", directory)
+        isolate("mount --mkdir -t tmpfs tmpfs /etc/sampan")
+        super().__init__(title, sampan)
         run("ip", "netns", "attach", "server", str(os.getpid()))
         run("ip", "netns", "add", "agent")
         run("ip", "link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", "agent")
         for name, own, other in (("server", SERVER_ADDRESS, AGENT_ADDRESS), ("agent", AGENT_ADDRESS, SERVER_ADDRESS)):
             setup = f"link set lo up\nlink set eth0 up\naddress add {own}/24 dev eth0\nroute add default via {other}\n"
             run("ip", "-n", name, "-batch", "-", stdin=setup)
-        self.server = Machine("server", work, sampan, server_memory)
-        self.agent = Machine("agent", work, sampan, agent_memory)
+        self.server = Machine("server", self, server_memory)
+        self.agent = Machine("agent", self, agent_memory)
         self.machines = [self.server, self.agent]
+
+    def data_dir(self, name: str) -> Path:
+        """It is on the machine's disk, and begins empty: compiling with little memory is part of the check."""
+        return self.work / name / "disk/sampan"
+
+    def close(self) -> None:
+        for machine in self.machines:
+            machine.remove()
+        super().close()
 
     def start(self) -> None:
         registries, resolver = self.work / "registries.yaml", self.work / "resolv.conf"
         registries.write_text(f'mirrors: {{"{REGISTRY}": {{endpoint: ["http://{REGISTRY}"]}}}}\n')
         resolver.touch()
-        common: list[str | Path] = ["--private-registry", registries, "--resolv-conf", resolver]
+        common: list[Word] = ["--private-registry", registries, "--resolv-conf", resolver]
         common += ["--eviction-pressure-transition-period", "10s"]
-        self.server.options = [*common, "--write-kubeconfig", self.kubeconfig, "--ui"]
+        self.server.options = [*common, "--ui"]
         self.server.start()
-        eventually("the server", lambda: self.api().get("/api/v1/namespaces/default/serviceaccounts/default"))
-        token = run(self.sampan, "token", "create", "--data-dir", self.server.data).split()[-1]
-        self.agent.options = [*common, "--server", f"https://{SERVER_ADDRESS}:6443", "--token", token]
+        self.await_api()
+        self.agent.options = [*common, "--server", f"https://{SERVER_ADDRESS}:6443", "--token", self.token("server")]
         self.agent.start()
         self.await_health()
-
-    def api(self) -> Client:
-        return Client(self.kubeconfig.read_text())
 
     def await_health(self) -> None:
         """Waits until both machines are healthy, and take new pods."""
 
         def is_healthy() -> bool:
             for machine in self.machines:
-                run(self.sampan, "health", "--ignore-pods", "--data-dir", machine.data)
+                self.admin(machine.name, "health", "--ignore-pods")
                 node = self.api().get(f"/api/v1/nodes/{machine.name}")
                 holding = [found["type"] for found in node["status"]["conditions"] if found["status"] == "True"]
                 if holding != ["Ready"] or node["spec"].get("taints"):

@@ -8,8 +8,8 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from api_client import Object
-from day_lab import REGISTRY, Failure, Lab, eventually, run
+from day_lab import REGISTRY, Lab, eventually
+from harness import Failure, Object, run
 
 PROJECT = Path(__file__).resolve().parents[2]
 PODS = "/api/v1/namespaces/default/pods"

@@ -2,7 +2,7 @@
 
 It goes through an outage of the cloud, kills of the server at random moments, and a full disk. A reading counts as
 acknowledged when a subscriber of the gateway's broker has got it; all of those must reach the cloud, in order.
-So must its alarms. The script needs a network namespace and a mount namespace of its own.
+So must its alarms. The script needs root.
 """
 
 import argparse
@@ -13,14 +13,12 @@ import shutil
 import socketserver
 import struct
 import subprocess
-import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
 
-from api_client import UNAVAILABLE
-from day_lab import SERVER_ADDRESS, Failure, Lab, eventually, http_status, run
+from day_lab import SERVER_ADDRESS, Lab, eventually, http_status
+from harness import Failure, passed, run
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/gateway"
 CLOUD_PORT, METER_PORT = 11883, 11502
@@ -46,11 +44,9 @@ class Meter(socketserver.StreamRequestHandler):
 class Subscriber:
     """mosquitto_sub, which connects again by itself."""
 
-    def __init__(self, file: Path, *options: str) -> None:
-        self.file = file
-        with file.open("ab") as output:
-            command = ["mosquitto_sub", "-q", "1", "-v", *options]
-            self.process = subprocess.Popen(command, stdout=output, stderr=subprocess.DEVNULL)
+    def __init__(self, lab: Lab, name: str, *options: str) -> None:
+        self.file = lab.work / name
+        lab.spawn(f"{name}-subscriber", "mosquitto_sub", "-q", "1", "-v", *options, output=self.file)
 
     def readings(self) -> list[int]:
         """The numbers of the readings in the order of their first arrival."""
@@ -71,45 +67,33 @@ class Gateway:
 
     def __init__(self, lab: Lab) -> None:
         self.lab, self.server, self.work = lab, lab.server, lab.work
-        self.processes: list[subprocess.Popen[bytes]] = []
 
     def start_peers(self) -> None:
         meter = socketserver.ThreadingTCPServer((SERVER_ADDRESS, METER_PORT), Meter)
         meter.daemon_threads = True
         threading.Thread(target=meter.serve_forever, daemon=True).start()
-        self.mosquitto = self.start_cloud()
+        self.start_cloud()
         connect = ("-h", SERVER_ADDRESS, "-p", str(CLOUD_PORT))
-        eventually("Mosquitto", lambda: run("mosquitto_pub", *connect, "-t", "probe", "-n") == "")
-        self.cloud = self.subscribe("cloud", *connect, "-c", "-i", "collector", "-t", "sites/#")
+        self.cloud = Subscriber(self.lab, "cloud", *connect, "-c", "-i", "collector", "-t", "sites/#")
 
-    def start_cloud(self) -> subprocess.Popen[bytes]:
-        config = self.work / "mosquitto.conf"
-        lines = ["user root", f"listener {CLOUD_PORT} {SERVER_ADDRESS}", "allow_anonymous true", "log_dest none"]
-        lines += ["persistence true", f"persistence_location {self.work}/", "max_queued_messages 0"]
-        config.write_text("\n".join(lines) + "\n")
-        self.processes.append(subprocess.Popen(["mosquitto", "-c", config]))
-        return self.processes[-1]
-
-    def subscribe(self, name: str, *options: str) -> Subscriber:
-        subscriber = Subscriber(self.work / name, *options)
-        self.processes.append(subscriber.process)
-        return subscriber
+    def start_cloud(self) -> None:
+        self.lab.start_mosquitto("mosquitto", SERVER_ADDRESS, CLOUD_PORT, "max_queued_messages 0")
 
     def address(self, service: str) -> str:
         return str(self.lab.api().get(f"/api/v1/namespaces/default/services/{service}")["spec"]["clusterIP"])
 
     def start(self) -> None:
         (self.work / "resolv.conf").touch()
-        self.server.options = ["--resolv-conf", self.work / "resolv.conf", "--write-kubeconfig", self.lab.kubeconfig]
+        self.server.options = ["--resolv-conf", self.work / "resolv.conf"]
         self.server.options += ["--eviction-pressure-transition-period", "10s"]
         self.server.start()
-        eventually("the server", lambda: self.lab.api().get("/api/v1/namespaces/default/serviceaccounts/default"))
+        self.lab.await_api()
         manifests = "---\n".join((EXAMPLE / f"{name}.yaml").read_text() for name in ("broker", "poller", "rules"))
         manifests = manifests.replace("cloud:1883", f"{SERVER_ADDRESS}:{CLOUD_PORT}")
         manifests = manifests.replace("meter:1502", f"{SERVER_ADDRESS}:{METER_PORT}")
         run(self.lab.sampan, "apply", "-f", "-", stdin=manifests)
         eventually("an alarm in the cloud", lambda: "sites/1/alarms/meter/1 " in self.cloud.file.read_text(), FIRST_START)
-        self.local = self.subscribe("gateway", "-h", self.address("broker"), "-t", "modbus/+/+/readings", "-t", "alarms/#")
+        self.local = Subscriber(self.lab, "gateway", "-h", self.address("broker"), "-t", "modbus/+/+/readings", "-t", "alarms/#")
 
     def check(self, what: str) -> None:
         """Checks that the gateway works, and that the cloud has every acknowledged reading."""
@@ -124,11 +108,7 @@ class Gateway:
         if arrived != sorted(arrived):
             raise Failure(f"{what}: the readings are out of order: {arrived}")
         self.server.check_alive()
-        print(f"ok      {what}: {len(arrived)} of {arrived[-1]} readings arrived; {self.server.describe()}", flush=True)
-
-    def stop_cloud(self) -> None:
-        self.mosquitto.terminate()
-        self.mosquitto.wait()
+        passed(f"{what}: {len(arrived)} of {arrived[-1]} readings arrived; {self.server.describe()}")
 
     def kill(self) -> None:
         self.server.check_alive()
@@ -136,9 +116,9 @@ class Gateway:
         self.server.start()
 
     def outage(self) -> None:
-        self.stop_cloud()
+        self.lab.stop("mosquitto")
         self.local.await_more(10)
-        self.mosquitto = self.start_cloud()
+        self.start_cloud()
         self.check("an outage")
         arrived = self.cloud.readings()
         if arrived != list(range(1, len(arrived) + 1)):
@@ -148,16 +128,16 @@ class Gateway:
         for number in range(count):
             # The second half of the kills comes while the cloud is away.
             if number == count // 2:
-                self.stop_cloud()
+                self.lab.stop("mosquitto")
             if chance.random() < 0.8:
                 self.local.await_more(2)
             time.sleep(chance.uniform(0, 2))
             self.kill()
-        self.mosquitto = self.start_cloud()
+        self.start_cloud()
         self.check(f"{count} kills")
 
     def full_disk(self) -> None:
-        self.stop_cloud()
+        self.lab.stop("mosquitto")
         self.local.await_more(5)
         ballast = self.server.disk / "ballast"
         subprocess.run(["dd", "if=/dev/zero", f"of={ballast}", "bs=64k"], capture_output=True, check=False)
@@ -167,40 +147,27 @@ class Gateway:
         self.kill()
         time.sleep(15)
         ballast.unlink()
-        self.mosquitto = self.start_cloud()
+        self.start_cloud()
         self.check("a full disk, with a kill")
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sampan", type=Path)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 16))
     parser.add_argument("--kills", type=int, choices=range(1, 1000), metavar="COUNT", default=10)
     parser.add_argument("--memory", default="64M")
     options = parser.parse_args()
-    # The usual temporary directory may be in memory.
-    work = Path(tempfile.mkdtemp(prefix="sampan-gateway-", dir="/var/tmp"))
-    lab = Lab(work, options.sampan.resolve(), options.memory, options.memory)
-    gateway, began = Gateway(lab), time.monotonic()
-    try:
+    with Lab(f"gateway-{options.seed}", options.sampan, options.memory, options.memory) as lab:
+        print(f"seed {options.seed}", flush=True)
+        gateway, began = Gateway(lab), time.monotonic()
         gateway.start_peers()
         gateway.start()
         gateway.check(f"the first start in {options.memory}, after {time.monotonic() - began:.0f} s")
         gateway.outage()
         gateway.kills(options.kills, random.Random(options.seed))
         gateway.full_disk()
-    except (Failure, *UNAVAILABLE) as failure:
-        print(f"FAILED  with the seed {options.seed}: {failure}\nThe logs and the disk are in {work}.")
-        return 1
-    finally:
-        for process in gateway.processes:
-            process.kill()
-        for machine in lab.machines:
-            machine.remove()
-    shutil.rmtree(work)
-    print(f"passed with the seed {options.seed}")
-    return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -2,7 +2,7 @@
 
 It fails if the kernel kills a process, an acknowledged write is lost, a neighbour pod does not answer while its machine runs,
 work fails without a fault, or memory, files and threads do not return to their level. The seed decides what happens, but not
-its exact timing. Run it as root under `unshare --mount --net`, with kubectl and helm on the PATH.
+its exact timing. Run it as root, with kubectl and helm on the PATH.
 """
 
 import argparse
@@ -11,20 +11,18 @@ import functools
 import http.server
 import itertools
 import random
-import shutil
 import socket
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from api_client import UNAVAILABLE, Object
 from day_faults import BURSTS, FAULTS, RESTARTS, STUCK_PORT
-from day_lab import SERVER_ADDRESS, Failure, Lab, Machine, Usage, eventually, http_status, run
+from day_lab import SERVER_ADDRESS, Lab, Machine, Usage, eventually, http_status
 from day_work import CONFIG_MAPS, PODS, WORK, Step, pod_spec, tidy
+from harness import UNAVAILABLE, Failure, Object, passed, run
 
 # What a machine at rest may hold beyond its level after the first round: the Deployments' pods vary in number.
 TOLERANCE = Usage(anonymous_mib=7, files=40, threads=4)
@@ -194,7 +192,7 @@ class Day:
             raise Failure("no write was acknowledged")
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sampan", type=Path)
     parser.add_argument("--seed", type=int, required=True)
@@ -203,26 +201,16 @@ def main() -> int:
     parser.add_argument("--server-memory", default="64M")
     parser.add_argument("--agent-memory", default="40M")
     options = parser.parse_args()
-    print(f"seed {options.seed}")
-    # The usual temporary directory may be in memory.
-    work = Path(tempfile.mkdtemp(prefix="sampan-day-", dir="/var/tmp"))
-    lab = Lab(work, options.sampan.resolve(), options.server_memory, options.agent_memory)
-    registry = http.server.ThreadingHTTPServer((SERVER_ADDRESS, 5000), functools.partial(Registry, directory=f"{work}/registry"))
-    threading.Thread(target=registry.serve_forever, daemon=True).start()
-    day = Day(lab, options.seed)
-    try:
+    with Lab(f"day-{options.seed}", options.sampan, options.server_memory, options.agent_memory) as lab:
+        print(f"seed {options.seed}", flush=True)
+        handler = functools.partial(Registry, directory=f"{lab.work}/registry")
+        registry = http.server.ThreadingHTTPServer((SERVER_ADDRESS, 5000), handler)
+        threading.Thread(target=registry.serve_forever, daemon=True).start()
+        day = Day(lab, options.seed)
         lab.start()
         day.run(options.minutes, options.pause)
-    except (Failure, *UNAVAILABLE) as failure:
-        print(f"FAILED  with the seed {options.seed}: {failure}\nThe machines' logs and disks are in {work}.")
-        return 1
-    finally:
-        for machine in lab.machines:
-            machine.remove()
-    shutil.rmtree(work)
-    print(f"passed with the seed {options.seed}; {day.witness.writes} acknowledged writes were kept")
-    return 0
+        passed(f"{day.witness.writes} acknowledged writes were kept")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

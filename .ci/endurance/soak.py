@@ -7,13 +7,10 @@ definition with objects; all have new names, and are deleted again.
 import argparse
 import itertools
 import re
-import subprocess
-import sys
-import tempfile
 import time
 from pathlib import Path
 
-from api_client import Client, Object, until
+from harness import Client, Cluster, Failure, Object, failed, isolate, passed, until
 
 DEPLOYMENTS = "/apis/apps/v1/namespaces/{}/deployments"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -101,15 +98,14 @@ class Curve:
     def point(self, phase: str, rounds: int) -> float:
         found = re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{self.pid}/status").read_text())
         if not found:
-            raise SystemExit("FAILED  the server has ended")
+            raise Failure("the server has ended")
         now, size = time.monotonic(), int(found[1]) / 1024
         print(f"{(now - self.begun) / 60:7.1f}  {phase:6}  {rounds:6}  {size:6.1f}  {'#' * round(size)}", flush=True)
         self.due = now + INTERVAL
         return size
 
 
-def soak(api: Client, pid: int, options: argparse.Namespace) -> list[str]:
-    """Returns the failures."""
+def soak(api: Client, pid: int, options: argparse.Namespace) -> None:
     deploy(api, "default", "standing", 17)
     deploy(api, "default", "rolling", 3)
     churn = (rollout, job, namespace, definition)
@@ -134,15 +130,19 @@ def soak(api: Client, pid: int, options: argparse.Namespace) -> list[str]:
     print(f"start {start:.1f} MiB, peak {peak:.1f} MiB, after {options.idle} idle minutes {rest:.1f} MiB")
     # The server has closed the idle connection.
     api.connection.close()
-    failures = {
-        f"the peak is more than {options.peak} MiB above the start": peak - start > options.peak,
-        f"more than {options.stays} MiB have stayed": rest - start > options.stays,
-        "the metrics name removed custom resources": "soak.example" in api.send("GET", "/metrics")[1],
+    results = {
+        f"the peak is at most {options.peak} MiB above the start": peak - start <= options.peak,
+        f"at most {options.stays} MiB have stayed": rest - start <= options.stays,
+        "the metrics name no removed custom resource": "soak.example" not in api.send("GET", "/metrics")[1],
     }
-    return [text for text, failed in failures.items() if failed]
+    for text, holds in results.items():
+        if holds:
+            passed(text)
+        else:
+            failed(text)
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sampan")
     parser.add_argument("--churn", type=float, default=28, help="minutes of churn")
@@ -150,21 +150,12 @@ def main() -> int:
     parser.add_argument("--peak", type=float, default=32, help="MiB by which memory may grow during churn")
     parser.add_argument("--stays", type=float, default=20, help="MiB that may stay after the idle minutes")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as work:
-        kubeconfig = Path(work, "kubeconfig.yaml")
-        flags = ["--data-dir", f"{work}/data", "--write-kubeconfig", str(kubeconfig), "--https-listen-port", "0"]
-        flags += ["--bind-address", "127.0.0.1", "--container-runtime-endpoint", "none", "--log-level", "warn"]
-        with subprocess.Popen([options.sampan, "server", *flags], stdout=subprocess.DEVNULL) as server:
-            try:
-                api = Client(until("the kubeconfig", kubeconfig.read_text))
-                until("the service account", lambda: api.get("/api/v1/namespaces/default/serviceaccounts/default"))
-                failures = soak(api, server.pid, options)
-            finally:
-                server.terminate()
-    for failure in failures:
-        print(f"FAILED  {failure}")
-    return 1 if failures else 0
+    isolate()
+    with Cluster("soak", options.sampan) as cluster:
+        server = cluster.start_node("server", "server", "--bind-address", "127.0.0.1", "--log-level", "warn")
+        cluster.await_api()
+        soak(cluster.api(), server.pid, options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -18,7 +18,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from broker_lab import Lab, free_port, laboratory, until
+from broker_lab import NODE, Lab
+from harness import free_port, passed, until
 
 PAYLOAD = b"x" * 100
 # The most messages between publisher and subscriber, so that neither broker drops any.
@@ -135,8 +136,8 @@ def memory(broker: Broker, clients: int) -> str:
 def brokers(lab: Lab) -> list[Broker]:
     lab.deploy("bench", {"mosquitto.conf": f"listener 1883\nallow_anonymous true\n{LIMITS}"}, claim="1Gi", memory="8Mi")
     port = free_port("127.0.0.1")
-    settings = f"{LIMITS}set_tcp_nodelay true\npersistence true\npersistence_location {lab.work}/"
-    mosquitto = lab.mosquitto("mosquitto", "127.0.0.1", port, settings)
+    lab.start_mosquitto("mosquitto", "127.0.0.1", port, f"{LIMITS}set_tcp_nodelay true")
+    mosquitto = lab.processes["mosquitto"]
 
     def container() -> int:
         pods = until("the summary", lambda: lab.get("/api/v1/nodes/broker/proxy/stats/summary")["pods"])
@@ -145,7 +146,10 @@ def brokers(lab: Lab) -> list[Broker]:
     def process() -> int:
         return int(re.findall(r"VmRSS:\s*(\d+)", Path(f"/proc/{mosquitto.pid}/status").read_text())[0]) << 10
 
-    return [Broker(lab.address("bench"), 1883, lab.server.pid, container), Broker("127.0.0.1", port, mosquitto.pid, process)]
+    return [
+        Broker(lab.address("bench"), 1883, lab.processes[NODE].pid, container),
+        Broker("127.0.0.1", port, mosquitto.pid, process),
+    ]
 
 
 def main() -> None:
@@ -160,12 +164,14 @@ def main() -> None:
         "with QoS 1": lambda broker: latency(broker, 1, True, seconds),
         "with QoS 1 to a persistent session": lambda broker: latency(broker, 1, False, seconds),
     }
-    with laboratory(sys.argv[1]) as lab:
+    with Lab(sys.argv[1]) as lab:
+        lab.start()
         both = brokers(lab)
         print("| | `sampan/mqtt` | Mosquitto |\n|---|---|---|")
         for name, measure in rows.items():
             print(f"| {name} | {' | '.join(measure(broker) for broker in both)} |", flush=True)
-    print("Sampan's memory is the container's usage, and Mosquitto's is its resident set. Only sampan syncs each message.")
+        print("Sampan's memory is the container's usage, and Mosquitto's is its resident set. Only sampan syncs each message.")
+        passed("both brokers have delivered every message")
 
 
 if __name__ == "__main__":

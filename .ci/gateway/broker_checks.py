@@ -12,7 +12,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from broker_lab import METRICS_PORT, Lab, free_port, laboratory, metrics, run, until
+import harness
+from broker_lab import METRICS_PORT, NODE, Lab, metrics
+from harness import Failure, check, free_port, run, until
 
 # The linters' environment lacks Paho.
 paho: Any = __import__("paho.mqtt.client", fromlist=["Client"])
@@ -27,12 +29,6 @@ pattern readwrite devices/%u/#
 """
 ADMIN = ["-u", "admin", "-P", "first"]
 METER = ["-u", "meter", "-P", "second"]
-
-
-def check(text: str, actual: object, expected: object = True) -> None:
-    if actual != expected:
-        raise AssertionError(f"FAILED  {text}: expected {expected!r:.500}, got {actual!r:.500}")
-    print(f"ok      {text}", flush=True)
 
 
 class Peer:
@@ -104,7 +100,7 @@ def certificate(work: Path, name: str, address: str = "") -> None:
 
 def attempt(*command: str) -> str:
     """The output and the errors of a client that may fail."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = harness.attempt(*command, timeout=60)
     return (done.stdout + done.stderr).strip() or ("" if done.returncode == 0 else "failed")
 
 
@@ -204,9 +200,9 @@ def clients(site: Site) -> None:
     check("and a subscription", "denied" in site.receive("kept", 1, *METER)[0])
     watcher = site.admin("watcher").subscribe("will")
     will = ["--will-topic", "will", "--will-payload", "gone"]
-    dying = site.lab.spawn("will.log", "mosquitto_sub", "-h", site.host, "-t", "kept", "-i", "dying", *ADMIN, *will)
+    site.lab.spawn("dying", "mosquitto_sub", "-h", site.host, "-t", "kept", "-i", "dying", *ADMIN, *will)
     until("the client with a will", lambda: '"dying" connected' in site.lab.logs("site"))
-    dying.kill()
+    site.lab.kill("dying")
     check("a killed client's will is published", watcher.payloads(1), ["gone"])
 
     members = [site.admin(f"member{number}").subscribe("$share/workers/jobs") for number in range(3)]
@@ -246,16 +242,14 @@ def encryption(site: Site) -> None:
 
 def bridges(site: Site) -> None:
     lab, readings = site.lab, [str(number) for number in range(150)]
-    run("mosquitto_pub", "-h", site.host, "-t", "site/power", "-q", "1", "-l", *METER, text="\n".join(readings))
+    run("mosquitto_pub", "-h", site.host, "-t", "site/power", "-q", "1", "-l", *METER, stdin="\n".join(readings))
     check("a bridge keeps its backlog", metrics(site.host)['queue_messages{kind="bridge",name="secure"}'], 150)
-    storage = f"persistence true\npersistence_location {lab.work}/\n"
     tls = f"cafile {lab.work}/ca.crt\ncertfile {lab.work}/far.crt\nkeyfile {lab.work}/far.key\nrequire_certificate true"
     # The collector subscribes before the listener for the bridge opens.
-    first = lab.mosquitto("far", site.far, site.far_port, storage)
+    lab.start_mosquitto("far", site.far, site.far_port, "")
     Peer(site.far, site.far_port, "collector").subscribe("plants/#", 2).close()
-    first.terminate()
-    first.wait()
-    lab.mosquitto("far", site.far, site.far_port, f"{storage}listener {site.far_tls_port} {site.far}\n{tls}")
+    lab.stop("far")
+    lab.start_mosquitto("far", site.far, site.far_port, f"listener {site.far_tls_port} {site.far}\n{tls}")
     collector = Peer(site.far, site.far_port, "collector")
     check("and sends it in order, over TLS with a certificate", collector.payloads(150), readings)
     check("under the remote prefix", {message.topic for message in collector.messages}, {"plants/one/power"})
@@ -342,8 +336,8 @@ def faults(lab: Lab) -> None:
     seed = int(os.environ.get("SEED", random.randrange(1 << 32)))
     print(f"SEED={seed}", flush=True)
     chance, far = random.Random(seed), lab.node_address()
-    port, storage = free_port(far), f"persistence true\npersistence_location {lab.work}/\nmax_queued_messages 0"
-    remote = lab.mosquitto("far", far, port, storage)
+    port, storage = free_port(far), "max_queued_messages 0"
+    lab.start_mosquitto("far", far, port, storage)
     collector = Peer(far, port, "collector").subscribe("readings")
     bridge = f"connection far\naddress {far}:{port}\ntopic readings out 1\nrestart_timeout 1"
     settings = f"listener 1883\nallow_anonymous true\nsampan_metrics_port {METRICS_PORT}\n{bridge}"
@@ -355,9 +349,8 @@ def faults(lab: Lab) -> None:
 
     def kill() -> None:
         time.sleep(chance.uniform(0, 1.5))
-        lab.server.kill()
-        lab.server.wait()
-        lab.start()
+        lab.kill(NODE)
+        lab.start_dev(NODE)
 
     def kills(count: int) -> None:
         for _ in range(count):
@@ -365,13 +358,12 @@ def faults(lab: Lab) -> None:
             kill()
 
     kills(3)
-    remote.terminate()
-    remote.wait()
+    lab.stop("far")
     kills(2)
     readings.advance(30)
     check("the backlog grows in the outage", metrics(host)['queue_messages{kind="bridge",name="far"}'] >= 60)
     # Another file takes most of the claim, so the volume is full before the log is.
-    (next(lab.data.glob("storage/*_site")) / "ballast").write_bytes(bytes(5 << 20))
+    (next(lab.data_dir(NODE).glob("storage/*_site")) / "ballast").write_bytes(bytes(5 << 20))
     kill()
     readings.size = 4000
     until("a full volume", lambda: (now := metrics(host))["log_write_errors_total"] and not now["log_writable"], 300)
@@ -379,7 +371,7 @@ def faults(lab: Lab) -> None:
     until("held-back messages", lambda: metrics(host)["held_back_messages_total"], 300)
     check("the broker starts on the full volume, and holds messages back", metrics(host)["log_writable"], 0)
     readings.size = 100
-    lab.mosquitto("far", far, port, storage)
+    lab.start_mosquitto("far", far, port, storage)
     kills(3)
     numbers = readings.finish(collector)
     check(f"all {readings.sent} readings have arrived, in order", list(dict.fromkeys(numbers)), list(range(readings.sent)))
@@ -411,7 +403,9 @@ def interop(lab: Lab, checkout: str) -> None:
 
 
 def main() -> None:
-    with laboratory(sys.argv[1]) as lab:
+    harness.isolate_if_possible()
+    with Lab(sys.argv[1]) as lab:
+        lab.start()
         match sys.argv[2:]:
             case []:
                 scenario(lab)
@@ -420,8 +414,7 @@ def main() -> None:
             case ["interop", checkout]:
                 interop(lab, checkout)
             case other:
-                sys.exit(f"unknown part {other}")
-    print("broker: all passed")
+                raise Failure(f"unknown part {other}")
 
 
 if __name__ == "__main__":

@@ -2,41 +2,21 @@
 
 import asyncio
 import json
-import os
-import random
 import socket
 import struct
-import subprocess
 import threading
-import time
 from collections.abc import Callable
-from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
+from harness import Cluster, attempt, free_port, run, until
 from paho.mqtt import client as mqtt  # type: ignore[import-untyped]
 from pymodbus import FramerType  # type: ignore[import-not-found]
 from pymodbus.server import ModbusSerialServer, ModbusTcpServer  # type: ignore[import-not-found]
 from pymodbus.simulator import DataType, SimData, SimDevice  # type: ignore[import-not-found]
 
-T = TypeVar("T")
 # Holding registers with a behaviour of their own.
 COUNTER, LIMIT, SLOW_WRITE, MISSING = 30, 31, 32, 41
-PATIENCE = 120
-
-
-def until(what: str, find: Callable[[], T | None]) -> T:
-    """Waits for a true value."""
-    deadline = time.monotonic() + PATIENCE
-    while not (found := find()):
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited in vain for {what}")
-        time.sleep(0.05)
-    return found
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
+NODE = "gateway"
 
 
 def words(form: str, *values: Any) -> list[int]:
@@ -75,45 +55,28 @@ class Meter:
             await asyncio.sleep(delay)
 
 
-class Lab:
-    def __init__(self, sampan: str, kubectl: str, work: Path) -> None:
-        self.sampan, self.work = sampan, work
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.ports = {name: free_port() for name in ("broker", "tcp", "faulty", "rtu", "api")}
-        self.kubeconfig = work / "data/kubeconfig.yaml"
-        # With an empty kubeconfig and no server, kubectl would try localhost:8080.
-        self.kubectl = [kubectl, "--kubeconfig", str(self.kubeconfig), "--server", f"https://127.0.0.1:{self.ports['api']}"]
+class Lab(Cluster):
+    def __init__(self, sampan: str, kubectl: str) -> None:
+        super().__init__("modbus", sampan)
+        self.kubectl = kubectl
+        self.ports = {name: free_port() for name in ("broker", "tcp", "faulty", "rtu")}
         # It refuses connections, and no other program can take its port.
         self.closed = socket.socket()
         self.closed.bind(("127.0.0.1", 0))
         self.ports["closed"] = self.closed.getsockname()[1]
         self.meters = {name: Meter() for name in ("tcp", "faulty", "rtu", "serial")}
         self.messages: list[tuple[str, Any]] = []
-        self.subnet = random.randrange(20, 220)
-        self.environment = os.environ | {
-            "HOME": str(work),
-            "KUBECONFIG": str(self.kubeconfig),
-            "SAMPAN_DATA_DIR": str(work / "data"),
-            "SAMPAN_CONTAINER_RUNTIME_ENDPOINT": "none",
-        }
         self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, "observer", clean_session=False)
 
-    def start(self, name: str, *command: str) -> None:
-        with (self.work / f"{name}.log").open("ab") as log:
-            self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log, env=self.environment)
-
-    def stop(self, name: str) -> None:
-        process = self.processes.pop(name)
-        process.terminate()
-        process.wait()
-
-    def close(self) -> None:
-        for name in reversed(list(self.processes)):
-            self.stop(name)
+    def show_logs(self) -> None:
+        # Without a kubeconfig, kubectl would send its request to localhost:8080.
+        if self.kubeconfig.exists():
+            print("--- the poller", attempt(self.kubectl, "logs", "poller", "--tail=60").stdout, sep="\n")
+        super().show_logs()
 
     def start_meters(self) -> None:
         ends = [self.work / "meter.tty", self.work / "poller.tty"]
-        self.start("socat", "socat", *(f"pty,raw,echo=0,link={end}" for end in ends))
+        self.spawn("socat", "socat", *(f"pty,raw,echo=0,link={end}" for end in ends))
         until("the pseudo-terminals", lambda: all(end.exists() for end in ends))
 
         async def serve() -> None:
@@ -127,12 +90,8 @@ class Lab:
         threading.Thread(target=lambda: asyncio.run(serve()), daemon=True).start()
 
     def start_broker(self) -> None:
-        settings = self.work / "mosquitto.conf"
-        lines = [f"listener {self.ports['broker']} 127.0.0.1", "allow_anonymous true", "max_queued_messages 0", "user root"]
         # With queue_qos0_messages, only a clean session keeps commands from waiting for the poller.
-        lines += ["persistence true", f"persistence_location {self.work}/", "queue_qos0_messages true"]
-        settings.write_text("\n".join(lines) + "\n")
-        self.start("mosquitto", "mosquitto", "-c", str(settings))
+        self.start_mosquitto("mosquitto", "127.0.0.1", self.ports["broker"], "max_queued_messages 0\nqueue_qos0_messages true")
 
     def observe(self) -> None:
         subscribed = threading.Event()
@@ -149,25 +108,11 @@ class Lab:
         self.client.loop_start()
         until("the observer's subscription", subscribed.is_set)
 
-    def start_node(self) -> None:
-        network = ["--cluster-cidr", f"10.{self.subnet}.0.0/16", "--service-cidr", f"100.{64 + self.subnet % 64}.0.0/16"]
-        device = ["--device", f"sampan.dev/serial={self.work}/poller.tty"]
-        self.start("sampan", self.sampan, "dev", "--https-listen-port", str(self.ports["api"]), *network, *device)
-        until("the kubeconfig", lambda: self.kubeconfig.exists() and self.kubeconfig.stat().st_size)
-        until("the API", lambda: self.attempt(*self.kubectl, "get", "serviceaccount", "default").returncode == 0)
-
-    def attempt(self, *command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            command, input=stdin, capture_output=True, text=True, env=self.environment, timeout=PATIENCE, check=False
-        )
-
-    def run(self, *command: str, stdin: str = "") -> str:
-        result = self.attempt(*command, stdin=stdin)
-        assert result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
-        return result.stdout
+    def start_gateway(self) -> None:
+        self.start_dev(NODE, "--device", f"sampan.dev/serial={self.work}/poller.tty")
 
     def k(self, *arguments: str, stdin: str = "") -> str:
-        return self.run(*self.kubectl, *arguments, stdin=stdin)
+        return run(self.kubectl, *arguments, stdin=stdin, timeout=120)
 
     def received(self, topic: str, since: int = 0) -> list[Any]:
         return [payload for name, payload in self.messages[since:] if name == f"modbus/{topic}"]

@@ -5,13 +5,11 @@ import logging
 import os
 import random
 import sys
-import tempfile
 import time
-import traceback
-from pathlib import Path
 from typing import Any
 
-from modbus_lab import COUNTER, LIMIT, MISSING, SLOW_WRITE, Lab, until
+from harness import attempt, isolate_if_possible, passed, until
+from modbus_lab import COUNTER, LIMIT, MISSING, NODE, SLOW_WRITE, Lab
 
 TYPES = """
   configuration_type = "request"
@@ -137,10 +135,10 @@ def count_on(lab: Lab, reads: int) -> int:
 def the_pods_become_ready(lab: Lab) -> None:
     lab.start_meters()
     lab.start_broker()
-    lab.start_node()
+    lab.start_gateway()
     lab.observe()
     if module := os.environ.get("MODULE"):
-        lab.run(lab.sampan, "image", "import", "test/modbus:v1", module)
+        lab.admin(NODE, "image", "import", "test/modbus:v1", module)
     claim = {"storageClassName": "local-path-sized", "accessModes": ["ReadWriteOnce"]}
     apply(lab, "PersistentVolumeClaim", "data", spec=claim | {"resources": {"requests": {"storage": "4Mi"}}})
     apply(lab, "Service", "simulator", spec={"selector": {"app": "simulator"}, "ports": [{"port": 502}]})
@@ -255,10 +253,9 @@ def kills_during_an_outage_lose_only_the_reading_in_progress(lab: Lab) -> None:
     for _ in range(5):
         count_on(lab, 5)
         time.sleep(random.random())
-        lab.processes["sampan"].kill()
-        lab.stop("sampan")
+        lab.kill(NODE)
         in_progress.add(lab.meters["tcp"].count)
-        lab.start_node()
+        lab.start_gateway()
     last = count_on(lab, 3)
     lab.start_broker()
     until("the stored readings", lambda: counted(lab)[-1] >= last)
@@ -290,7 +287,7 @@ def a_start_on_a_full_volume_sends_what_is_stored(lab: Lab) -> None:
     # The poller also tries to save a copy of a changed map.
     apply(lab, "ConfigMap", "poller", data={"telegraf.conf": padded_map(lab) + wide_input(lab, "wide", 50)})
     start_pod(lab, "poller")
-    until("the new pod's report", lambda: "new readings are lost" in lab.attempt(*lab.kubectl, "logs", "poller").stdout)
+    until("the new pod's report", lambda: "new readings are lost" in attempt(lab.kubectl, "logs", "poller").stdout)
     lab.start_broker()
     last = count_on(lab, 3)
     until("new readings", lambda: counted(lab)[-1] >= last)
@@ -330,27 +327,15 @@ FAULTS = [
 ]
 
 
-def main(sampan: str, kubectl: str, part: str = "") -> int:
+def main(sampan: str, kubectl: str, part: str = "") -> None:
+    isolate_if_possible()
     logging.getLogger("pymodbus").setLevel(logging.CRITICAL)
-    with tempfile.TemporaryDirectory() as work:
-        lab, passed = Lab(sampan, kubectl, Path(work)), 0
-        try:
-            for step in STEPS + {"": [], "faults": FAULTS}[part]:
-                started = time.monotonic()
-                step(lab)
-                passed += 1
-                print(f"ok      {step.__name__.replace('_', ' ')} ({time.monotonic() - started:.0f} s)", flush=True)
-        except (AssertionError, TimeoutError):
-            traceback.print_exc()
-            print("--- the poller's log:\n" + lab.attempt(*lab.kubectl, "logs", "poller", "--tail=60").stdout)
-            print("--- the node's log:\n" + (lab.work / "sampan.log").read_text()[-4000:])
-            print(f"modbus: {passed} passed, 1 failed")
-            return 1
-        finally:
-            lab.close()
-    print(f"modbus: {passed} passed, 0 failed")
-    return 0
+    with Lab(sampan, kubectl) as lab:
+        for step in STEPS + {"": [], "faults": FAULTS}[part]:
+            started = time.monotonic()
+            step(lab)
+            passed(f"{step.__name__.replace('_', ' ')} ({time.monotonic() - started:.0f} s)")
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    main(*sys.argv[1:])

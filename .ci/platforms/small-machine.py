@@ -14,14 +14,12 @@ import itertools
 import random
 import socket
 import subprocess
-import sys
 import tarfile
-import tempfile
 import threading
 import time
 from pathlib import Path
 
-from api_client import UNAVAILABLE, Client, Object, until
+from harness import UNAVAILABLE, Client, Cluster, Failure, Object, free_port, passed, until
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 PODS = "/api/v1/namespaces/default/pods"
@@ -64,8 +62,8 @@ find / /run /dev/shm /sys/fs/cgroup -xdev -ignore_readdir_race \\
 
 def check(what: str, holds: bool, found: object = "") -> None:
     if not holds:
-        raise SystemExit(f"FAILED  {what}: {found}")
-    print(f"ok      {what}", flush=True)
+        raise Failure(f"{what}: {found}")
+    passed(what)
 
 
 class Machine:
@@ -106,11 +104,10 @@ class Machine:
         with theirs:
             self.qemu = subprocess.Popen(command, pass_fds=[theirs.fileno()])
         if not any(line.endswith(b"ready\n") for line in self.responses):
-            raise SystemExit(f"FAILED  the machine does not boot:\n{(self.work / 'console').read_text()}")
+            raise Failure(f"the machine does not boot:\n{(self.work / 'console').read_text()}")
 
     def boot_with_network(self) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        self.port = free_port()
         self.boot(["-nic", f"user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:{self.port}-:6443"])
 
     def send(self, script: str) -> None:
@@ -121,13 +118,13 @@ class Machine:
         self.send(script)
         code, _, output = self.responses.readline().partition(b" ")
         if not code:
-            raise SystemExit(f"FAILED  the machine has stopped:\n{(self.work / 'console').read_text()}")
+            raise Failure(f"the machine has stopped:\n{(self.work / 'console').read_text()}")
         return int(code), base64.b64decode(output).decode(errors="replace").strip()
 
     def run(self, script: str) -> str:
         code, output = self.try_run(f"set -e; {script}")
         if code:
-            raise SystemExit(f"FAILED  {script} (exit {code}):\n{output}")
+            raise Failure(f"{script} (exit {code}):\n{output}")
         return output
 
     def api(self) -> Client:
@@ -136,12 +133,12 @@ class Machine:
             client.get("/api/v1/namespaces/default")
             return client
 
-        return until("the API", connect, 2, TIMEOUT)
+        return until("the API", connect, TIMEOUT, 2)
 
     def await_page(self, path: str, part: str) -> None:
         """Waits until the application responds through its ingress."""
         request = f"curl -sf --max-time 60 http://127.0.0.1{path}"
-        until(f"{part!r} at {path}", lambda: part in self.try_run(request)[1], 3, TIMEOUT)
+        until(f"{part!r} at {path}", lambda: part in self.try_run(request)[1], TIMEOUT, 3)
 
     def await_application(self) -> None:
         self.await_page("/", "Harbour shop")
@@ -191,7 +188,7 @@ def leak(machine: Machine, name: str, resources: Object) -> None:
     before = others()
     container = {"name": "leak", "image": "sampan/toolbox", "command": ["sh", "-c", LEAK], "resources": resources}
     api.call("POST", PODS, {"metadata": {"name": name}, "spec": {"restartPolicy": "Never", "containers": [container]}})
-    status = until(f"the end of {name}", ended, 2, TIMEOUT)
+    status = until(f"the end of {name}", ended, TIMEOUT, 2)
     reasons = [status.get("reason")]
     reasons += [one["state"].get("terminated", {}).get("reason") for one in status.get("containerStatuses", [])]
     check(f"the pod {name} ends for lack of memory", "OOMKilled" in reasons or "Evicted" in reasons, status)
@@ -234,7 +231,7 @@ def cut_power(machine: Machine, number: int, acknowledged: list[str]) -> None:
     writers = [threading.Thread(target=write_until_cut, args=own) for own in arguments]
     for writer in writers:
         writer.start()
-    until("the writes", lambda: len(acknowledged) >= wanted, 0.01, TIMEOUT)
+    until("the writes", lambda: len(acknowledged) >= wanted, TIMEOUT, 0.01)
     machine.cut_power()
     for writer in writers:
         writer.join()
@@ -277,7 +274,7 @@ def fetch(machine: Machine, image: str, url: str, dns_policy: str = "ClusterFirs
     spec = {"restartPolicy": "OnFailure", "dnsPolicy": dns_policy, "containers": [container]}
     created = api.call("POST", PODS, {"metadata": {"generateName": "fetch-"}, "spec": spec})
     pod = f"{PODS}/{created['metadata']['name']}"
-    until(f"{url} in a pod of {image}", lambda: api.get(pod)["status"]["phase"] == "Succeeded", 2, TIMEOUT)
+    until(f"{url} in a pod of {image}", lambda: api.get(pod)["status"]["phase"] == "Succeeded", TIMEOUT, 2)
     log = api.send("GET", f"{pod}/log")[1]
     api.delete(pod)
     return log
@@ -299,7 +296,7 @@ def boot_gateway(machine: Machine) -> None:
     states = machine.try_run(f"systemctl start {GATEWAY_UNITS} systemd-networkd; systemctl is-active {GATEWAY_UNITS}")[1]
     check(f"the machine runs {GATEWAY_UNITS}", set(states.split()) == {"active"}, states)
     machine.run(START_PLC)
-    until("the machine's network", lambda: "default via" in machine.run("ip -4 route"), 2, TIMEOUT)
+    until("the machine's network", lambda: "default via" in machine.run("ip -4 route"), TIMEOUT, 2)
 
 
 def gateway(machine: Machine) -> None:
@@ -341,7 +338,7 @@ def run_part(part: str, image: Path, work: Path, cuts: int) -> None:
             small(machine, cuts)
         else:
             gateway(machine)
-    except SystemExit:
+    except Failure:
         if machine.qemu and machine.qemu.poll() is None:
             logs = "for unit in dnsmasq containerd sampan; do journalctl --no-pager -n 40 -u $unit; done"
             print(machine.try_run(f"{logs}; tail -n 5 /var/lib/sampan/kubelet/logs/*fetch*/*/*; dmesg | tail -n 20")[1])
@@ -350,22 +347,21 @@ def run_part(part: str, image: Path, work: Path, cuts: int) -> None:
         machine.cut_power()
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sampan", type=Path, help="a release build for x86-64")
     parser.add_argument("image", type=Path, help="the directory that .ci/platforms/debian-image prints")
     parser.add_argument("--part", choices=["small", "gateway"], help="run only this part")
     parser.add_argument("--cuts", type=int, default=6, help="the number of power cuts during writes")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as work:
-        with tarfile.open(Path(work, "files.tar"), "w", dereference=True) as files:
+    with Cluster("machine", options.sampan) as cluster:
+        with tarfile.open(cluster.work / "files.tar", "w", dereference=True) as files:
             files.add(options.sampan, "sampan")
             for name in ("examples/shop/shop.yaml", "examples/shop/orders.yaml", "modules/dist/orders.wasm"):
                 files.add(REPOSITORY / name, Path(name).name)
         for part in [options.part] if options.part else ["small", "gateway"]:
-            run_part(part, options.image, Path(work), options.cuts)
-    return 0
+            run_part(part, options.image, cluster.work, options.cuts)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -228,7 +228,7 @@ def set_up(test):
     connect_outside(test)
     install_gateway_api(test)
     module = HERE / "../../../modules/dist/testguest.wasm"
-    test.world.command("image", "import", "--data-dir", test.world.work / "agent", GUEST, module)
+    test.world.admin("second", "image", "import", GUEST, module)
     for number, name in enumerate(DESTINATIONS):
         create(test, name, *containers(name, 9000 + number), node=HOME)
     pods = [who for who in CLIENTS if who.kind in ("linux", "wasm", "host")]

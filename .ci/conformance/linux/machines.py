@@ -1,11 +1,9 @@
 """Two machines in network namespaces, each with a node, a containerd and registries on its loopback address."""
 
 import json
-import os
 import subprocess
-import sys
 
-from client import Client
+import harness
 from linux import images
 from world import World, ready_nodes
 
@@ -17,7 +15,6 @@ ADDRESSES = {"first": "192.0.2.1", "second": "192.0.2.2"}
 ENTER = {"first": [], "second": ["nsenter", "--net=/run/netns/second"]}
 
 SET_UP = """
-mount -t tmpfs tmpfs /run
 mkdir /run/first /run/second
 mknod /run/zeros c 1 5
 mount --make-rshared /
@@ -45,16 +42,11 @@ cni = {{ bin_dir = "/run/{node}/cni/bin", conf_dir = "/run/{node}/cni/conf" }}
 
 def isolate():
     """Runs this program again in namespaces of its own, so that no container, mount or route outlives it."""
-    if not os.environ.get("ISOLATED"):
-        unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
-        # The shell stays as process 1, which reaps orphans.
-        command = [*unshare, "sh", "-ec", SET_UP + '"$@"; exit', "sh", sys.executable, *sys.argv]
-        os.execvpe("unshare", command, {**os.environ, "ISOLATED": "1"})
+    harness.isolate(SET_UP, "--pid", "--mount-proc", "--kill-child")
 
 
 class LinuxWorld(World):
     def start(self):
-        self.named = {}
         self.work.chmod(0o755)
         (self.work / "passwords").write_text(images.PASSWORDS)
         (self.work / "resolv.conf").write_text("nameserver 127.0.0.1\n")
@@ -63,47 +55,34 @@ class LinuxWorld(World):
             self.start_registry(node, images.PRIVATE, auth={"htpasswd": {"realm": "r", "path": f"{self.work}/passwords"}})
             config = self.work / f"{node}.toml"
             config.write_text(CONTAINERD.format(node=node, pause=images.PAUSE))
-            self.launch(f"containerd-{node}", *ENTER[node], "containerd", "--log-level", "warn", "--config", config)
+            self.spawn(f"containerd-{node}", *ENTER[node], "containerd", "--log-level", "warn", "--config", config)
         self.wait("the registry", lambda: images.request("GET", "/v2/"))
         images.push_all()
-        self.start_node("first", "server", "--write-kubeconfig", self.kubeconfig, "--device", "example.com/zeros=/run/zeros")
-        self.wait("the server", lambda: self.kubeconfig.exists() and self.kubectl("get", "--raw", "/readyz") == "ok")
-        self.client = Client.of(self.program, str(self.kubeconfig))
-        token = self.command("token", "create", "--role", "agent", "--data-dir", self.work / "server").strip()
-        self.start_node("second", "agent", "--server", f"https://{ADDRESSES['first']}:6443", "--token", token)
+        self.start_machine("first", "server", "--device", "example.com/zeros=/run/zeros")
+        self.connect()
+        self.start_machine("second", "agent", "--server", f"https://{ADDRESSES['first']}:6443", "--token", self.token("first"))
         self.wait("two nodes", lambda: len(ready_nodes(self.client)) == 2)
 
     def start_registry(self, node, address, **more):
         name = f"registry-{node}-{address[-4:]}"
         config = {"version": "0.1", "storage": {"filesystem": {"rootdirectory": "/run/images"}}, "http": {"addr": address}}
         (self.work / name).write_text(json.dumps({**config, **more, "log": {"level": "error", "accesslog": {"disabled": True}}}))
-        self.launch(name, *ENTER[node], "docker-registry", "serve", self.work / name)
+        self.spawn(name, *ENTER[node], "docker-registry", "serve", self.work / name)
 
-    def start_node(self, node, role, *more):
-        self.launch(
-            *(node, *ENTER[node], self.sampan, role, "--data-dir", self.work / role, "--node-name", node),
-            *("--node-ip", ADDRESSES[node], "--container-runtime-endpoint", f"/run/{node}/containerd.sock"),
+    def start_machine(self, node, role, *more):
+        self.start_node(
+            *(node, role, "--node-ip", ADDRESSES[node], "--container-runtime-endpoint", f"/run/{node}/containerd.sock"),
             *("--device-plugin-dir", f"/run/{node}/plugins", "--resolv-conf", self.work / "resolv.conf", *more),
+            program=[*ENTER[node], self.sampan],
         )
-
-    def launch(self, name, *command):
-        with open(self.work / f"{name}.log", "a", encoding="utf-8") as log:
-            self.named[name] = subprocess.Popen(list(map(str, command)), stdout=log, stderr=log, env=self.environment)
-        self.processes = list(self.named.values())
-
-    def restart(self, name):
-        """Kills one of the programs, and starts it again."""
-        self.named[name].kill()
-        self.named[name].wait()
-        self.launch(name, *self.named[name].args)
 
     def ctr(self, node, *arguments):
         return subprocess.check_output(["ctr", "-a", f"/run/{node}/containerd.sock", "-n", "k8s.io", *arguments], text=True)
 
-    def stop(self):
+    def close(self):
         try:
             # The checks have deleted their pods. Their control groups would outlive the namespaces.
-            for node in self.named.keys() & ADDRESSES:
+            for node in self.processes.keys() & ADDRESSES:
                 self.wait("the removal of all containers", lambda: not self.ctr(node, "containers", "list", "--quiet"))
         finally:
-            super().stop()
+            super().close()

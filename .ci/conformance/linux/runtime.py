@@ -74,7 +74,7 @@ def restarts(test):
 @check("a containerd that hangs is a condition of the node, and WebAssembly still starts", alone=True, slow=True)
 def hangs(test):
     start(test, "linux", node="first")
-    containerd = test.world.named["containerd-first"]
+    containerd = test.world.processes["containerd-first"]
     containerd.send_signal(signal.SIGSTOP)
     try:
         test.kind("v1", "Pod").delete("linux")
