@@ -28,18 +28,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/rust
-      - name: Free disk space
-        # A runner is only sure to have 14 GB, and a target directory with all test binaries can reach 11.
-        run: |
-          sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet /usr/share/swift /opt/hostedtoolcache/CodeQL
-          free=$(df --output=avail --block-size=1G /var/tmp | tail -n 1)
-          [ "$free" -ge 20 ] || { echo "::error::the checks need 20 GiB of disk space, and the runner has $free"; exit 1; }
-      - name: Prepare the runner for Debian
-        run: |
-          sudo apt-get update -q
-          sudo apt-get install -qy debootstrap debian-archive-keyring
-          # Ubuntu denies ordinary users the capabilities in their user namespaces; Debian does not.
-          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - uses: ./.github/actions/debian
       # The checks are written for the packages of Debian 12. A minimal system also shows when they need one that they do not install.
       - run: .ci/setup/bare-debian /var/tmp/debian user sh -c '.ci/run && .ci/deep integration'
 

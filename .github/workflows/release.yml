@@ -32,6 +32,13 @@ jobs:
     needs: plan
     uses: ./.github/workflows/ci.yml
 
+  # These parts check the means by which users would replace a faulty release.
+  deep:
+    needs: plan
+    uses: ./.github/workflows/deep.yml
+    with:
+      parts: upgrade rollback fleet
+
   build:
     needs: plan
     runs-on: ubuntu-24.04
@@ -54,7 +61,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: [checks, build]
+    needs: [checks, deep, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
