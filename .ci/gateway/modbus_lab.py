@@ -1,0 +1,127 @@
+"""What .ci/gateway/modbus-scenario runs around the poller: pymodbus as meters, Mosquitto with a subscriber, and a cluster."""
+
+import asyncio
+import json
+import socket
+import struct
+import threading
+from collections.abc import Callable
+from typing import Any
+
+from harness import Cluster, attempt, free_port, run, until
+from paho.mqtt import client as mqtt  # type: ignore[import-untyped]
+from pymodbus import FramerType  # type: ignore[import-not-found]
+from pymodbus.server import ModbusSerialServer, ModbusTcpServer  # type: ignore[import-not-found]
+from pymodbus.simulator import DataType, SimData, SimDevice  # type: ignore[import-not-found]
+
+# Holding registers with a behaviour of their own.
+COUNTER, LIMIT, SLOW_WRITE, MISSING = 30, 31, 32, 41
+NODE = "gateway"
+
+
+def words(form: str, *values: Any) -> list[int]:
+    data = struct.pack(form, *values)
+    return list(struct.unpack(f">{len(data) // 2}H", data))
+
+
+class Meter:
+    """Slave 1. It counts the reads of COUNTER, confirms a write to SLOW_WRITE too late, and has no register MISSING."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.writes: list[tuple[int, list[int]]] = []
+        # The next read of address 20 gets its response after so many seconds.
+        self.delay = 0.0
+
+    def device(self) -> Any:
+        values = words(">fhQ6sf", 230.5, -215, 2**64 - 1, b'A"b', float("nan")) + words(">i", -100_000)[::-1]
+        blocks = [(0, values), (20, [111]), (22, [222]), (COUNTER, [0, 16, 0]), (MISSING - 1, [40]), (MISSING + 1, [42])]
+        registers = [SimData(address, values=block, datatype=DataType.REGISTERS) for address, block in blocks]
+        bits = [SimData(0, values=[True] + [False] * 15, datatype=DataType.BITS)]
+        inputs = [SimData(0, values=[500], datatype=DataType.REGISTERS)]
+        return SimDevice(1, simdata=(bits, bits, registers, inputs), action=self.access)
+
+    async def access(self, function: int, start: int, address: int, _count: int, registers: list[int], new: Any) -> None:
+        if new:
+            self.writes.append((address, [int(value) for value in new]))
+            if address == SLOW_WRITE:
+                registers[address - start] = new[0]
+                await asyncio.sleep(3)
+        elif function == 3 and address == COUNTER:
+            self.count += 1
+            registers[address - start] = self.count
+        elif function == 3 and address == 20 and self.delay:
+            delay, self.delay = self.delay, 0
+            await asyncio.sleep(delay)
+
+
+class Lab(Cluster):
+    def __init__(self, sampan: str, kubectl: str) -> None:
+        super().__init__("modbus", sampan)
+        self.kubectl = kubectl
+        self.ports = {name: free_port() for name in ("broker", "tcp", "faulty", "rtu")}
+        # It refuses connections, and no other program can take its port.
+        self.closed = socket.socket()
+        self.closed.bind(("127.0.0.1", 0))
+        self.ports["closed"] = self.closed.getsockname()[1]
+        self.meters = {name: Meter() for name in ("tcp", "faulty", "rtu", "serial")}
+        self.messages: list[tuple[str, Any]] = []
+        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, "observer", clean_session=False)
+
+    def show_logs(self) -> None:
+        # Without a kubeconfig, kubectl would send its request to localhost:8080.
+        if self.kubeconfig.exists():
+            print("--- the poller", attempt(self.kubectl, "logs", "poller", "--tail=60").stdout, sep="\n")
+        super().show_logs()
+
+    def start_meters(self) -> None:
+        ends = [self.work / "meter.tty", self.work / "poller.tty"]
+        self.spawn("socat", "socat", *(f"pty,raw,echo=0,link={end}" for end in ends))
+        until("the pseudo-terminals", lambda: all(end.exists() for end in ends))
+
+        async def serve() -> None:
+            servers = [ModbusSerialServer(self.meters["serial"].device(), port=str(ends[0]), ignore_missing_devices=True)]
+            for name, framer in (("tcp", FramerType.SOCKET), ("faulty", FramerType.SOCKET), ("rtu", FramerType.RTU)):
+                address = ("127.0.0.1", self.ports[name])
+                device = self.meters[name].device()
+                servers.append(ModbusTcpServer(device, framer=framer, address=address, ignore_missing_devices=True))
+            await asyncio.gather(*(server.serve_forever() for server in servers))
+
+        threading.Thread(target=lambda: asyncio.run(serve()), daemon=True).start()
+
+    def start_broker(self) -> None:
+        # With queue_qos0_messages, only a clean session keeps commands from waiting for the poller.
+        self.start_mosquitto("mosquitto", "127.0.0.1", self.ports["broker"], "max_queued_messages 0\nqueue_qos0_messages true")
+
+    def observe(self) -> None:
+        subscribed = threading.Event()
+
+        def receive(_client: Any, _data: Any, message: Any) -> None:
+            if "/set/" not in message.topic:
+                self.messages.append((message.topic, json.loads(message.payload or "null")))
+
+        self.client.on_message = receive
+        self.client.on_connect = lambda client, *_: client.subscribe("modbus/#", 1)
+        self.client.on_subscribe = lambda *_: subscribed.set()
+        self.client.reconnect_delay_set(0.1, 0.1)
+        self.client.connect_async("127.0.0.1", self.ports["broker"])
+        self.client.loop_start()
+        until("the observer's subscription", subscribed.is_set)
+
+    def start_gateway(self) -> None:
+        self.start_dev(NODE, "--device", f"sampan.dev/serial={self.work}/poller.tty")
+
+    def k(self, *arguments: str, stdin: str = "") -> str:
+        return run(self.kubectl, *arguments, stdin=stdin, timeout=120)
+
+    def received(self, topic: str, since: int = 0) -> list[Any]:
+        return [payload for name, payload in self.messages[since:] if name == f"modbus/{topic}"]
+
+    def expect(self, topic: str, matches: Callable[[Any], bool] = bool, since: int = 0) -> Any:
+        return until(f"a message on {topic}", lambda: next(filter(matches, self.received(topic, since)), None))
+
+    def command(self, device: str, field: str, payload: Any) -> Any:
+        """Publishes a command, and returns the next result."""
+        since = len(self.messages)
+        self.client.publish(f"modbus/{device}/set/{field}", json.dumps(payload), qos=1)
+        return self.expect(f"{device}/result", since=since)
