@@ -114,13 +114,6 @@ as_user() {
     "$@"
   fi
 }
-# The guests' own tests, which run natively. Crates without tests are left out: their bindings are slow to compile.
-guest_tests() {
-  local manifest=(--locked --manifest-path modules/Cargo.toml) packages
-  packages=$(git grep -lF '#[test]' -- 'modules/*.rs' | sed -E 's|modules/([^/]*)/.*|--package=\1|' | sort -u)
-  cargo fetch --quiet "${manifest[@]}"
-  CARGO_PROFILE_DEV_DEBUG=false as_user cargo test "${manifest[@]}" --target-dir "$target/guests" $packages
-}
 # isolated COMMAND...: in a network namespace that has only the loopback interface.
 isolated() {
   install ip iproute2
@@ -134,10 +127,13 @@ as_root() {
     not_checked "clusters with root's privileges (this machine allows no network namespaces)"
   fi
 }
-# faults BINARY COUNT: servers in network namespaces of their own, under faults. Also needs loop devices.
-faults() {
+install_for_faults() {
   install ip iproute2; install nft nftables; install mkfs.ext4 e2fsprogs; install faketime faketime
   install sysctl procps
+}
+# faults BINARY COUNT: servers in network namespaces of their own, under faults. Also needs loop devices.
+faults() {
+  install_for_faults
   local disk skipped machine="sampan-ci-$$"
   disk=$(mktemp -d)
   truncate -s 8M "$disk/image" && mkfs.ext4 -q "$disk/image" && mkdir "$disk/mount"
@@ -150,16 +146,6 @@ faults() {
     not_checked "servers under faults (this machine allows no network namespaces, or no loop devices)"
   fi
   rm -r "$disk"
-}
-# An application on a server and two agents, each in a network namespace of its own; a start on a full disk.
-application() {
-  install ip iproute2
-  local machine="sampan-ci-$$"
-  if ip netns add "$machine" 2>/dev/null && ip netns del "$machine"; then
-    cargo test --workspace --test all -- --ignored --test-threads 1 application:: a_first_start_on_a_full_disk
-  else
-    not_checked "an application on several machines, a full disk (this machine allows no network namespaces)"
-  fi
 }
 # network_scenario KUBECTL PART...: parts of .ci/network/network-scenario.
 network_scenario() {

@@ -30,7 +30,7 @@ jobs:
       - uses: ./.github/actions/rust
       - uses: ./.github/actions/debian
       # The checks are written for the packages of Debian 12. A minimal system also shows when they need one that they do not install.
-      - run: .ci/setup/bare-debian /var/tmp/debian user sh -c '.ci/run && .ci/deep integration'
+      - run: .ci/setup/bare-debian /var/tmp/debian user .ci/run
 
   advisories:
     runs-on: ubuntu-24.04

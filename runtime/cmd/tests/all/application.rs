@@ -147,7 +147,7 @@ async fn to_the_outside(lab: &Lab, client: &kube::Client, agent: &Machine) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "makes network namespaces, for which it takes root; .ci/deep runs it"]
+#[ignore = "makes network namespaces, for which it takes root; .ci/run runs it"]
 async fn an_application_is_reached_changed_and_kept_on_several_machines() {
     let lab = Lab::new(3);
     let bind = lab.address(SERVER);

@@ -38,7 +38,7 @@ fn a_port_in_use_is_reported_and_nothing_is_created() {
 }
 
 #[test]
-#[ignore = "mounts a small file system, for which it takes root; .ci/deep runs it"]
+#[ignore = "mounts a small file system, for which it takes root; .ci/run runs it"]
 fn a_first_start_on_a_full_disk_ends_and_says_so() {
     let directory = tempfile::tempdir().unwrap();
     let disk = directory.path().join("disk");

@@ -22,7 +22,7 @@ pub(crate) enum Privileges {
 }
 
 impl Privileges {
-    /// `Ordinary`, unless `SAMPAN_TEST_AS_ROOT` is set: `.ci/deep` repeats the tests of the network with it.
+    /// `Ordinary`, unless `SAMPAN_TEST_AS_ROOT` is set: `.ci/run` repeats the tests of the network with it.
     pub(crate) fn usual() -> Self {
         if std::env::var_os("SAMPAN_TEST_AS_ROOT").is_some() { Self::Root } else { Self::Ordinary }
     }

@@ -1,0 +1,80 @@
+# Runs the steps of .ci/run side by side: most of them wait for a cluster more than they compute. Source it after lib.sh.
+# A job's output is printed when it ends. The first failure ends the script, and with it the other jobs.
+# shellcheck shell=bash
+
+# Each job gets a process group, which can be ended as a whole. Without job control, it would also ignore SIGINT.
+set -m
+job_logs=$(mktemp -d)
+# The titles of the jobs that run, by their process IDs.
+declare -A job_titles=()
+job_times=()
+
+end_jobs() {
+  local id
+  for id in "${!job_titles[@]}"; do kill -- "-$id" 2>/dev/null || true; done
+  wait 2>/dev/null
+  rm -rf "$job_logs"
+  restore_owner
+}
+trap end_jobs EXIT
+trap 'exit 143' TERM INT
+
+# job TITLE COMMAND...: starts a program or a function in the background.
+job() {
+  echo "started: $1 ($(date +%T))"
+  (
+    log=$job_logs/$BASHPID
+    TIMEFORMAT='%0R %0U %0S'
+    { time "${@:2}" >"$log" 2>&1; } 2>"$log.time"
+  ) </dev/null &
+  job_titles[$!]=$1
+}
+
+# await_jobs COUNT: waits until at most that many jobs run.
+await_jobs() {
+  local id status title clock user system line
+  while [ "${#job_titles[@]}" -gt "$1" ]; do
+    id=$(ended_job)
+    if [ -z "$id" ]; then
+      sleep 1
+      continue
+    fi
+    status=0
+    wait "$id" || status=$?
+    title=${job_titles[$id]}
+    unset "job_titles[$id]"
+    say "$title"
+    cat "$job_logs/$id"
+    if [ "$status" != 0 ]; then
+      echo "FAILED: $title (exit code $status)"
+      exit 1
+    fi
+    # A job is another process, whose `not_checked` cannot add to this one's list.
+    while read -r line; do unchecked+=("$line"); done < <(sed -n 's/^NOT CHECKED: //p' "$job_logs/$id")
+    read -r clock user system <"$job_logs/$id.time"
+    job_times+=("$(printf '%6d %6d  %s' "$clock" $((user + system)) "$title")")
+  done
+}
+
+# Prints the ID of a job that has ended, if there is one. `wait -n` would miss those that ended before it was called.
+ended_job() {
+  local id
+  for id in "${!job_titles[@]}"; do
+    if ! kill -0 "$id" 2>/dev/null; then
+      echo "$id"
+      return
+    fi
+  done
+}
+
+# await_job TITLE: waits until the job with that title has ended.
+await_job() {
+  while printf '%s\n' "${job_titles[@]}" | grep -Fx -- "$1" >/dev/null; do
+    await_jobs $((${#job_titles[@]} - 1))
+  done
+}
+
+print_job_times() {
+  say "seconds on the clock and of CPU time; $SECONDS s in all"
+  printf '%s\n' "${job_times[@]}"
+}
