@@ -186,10 +186,18 @@ def commands_are_checked_and_written_once(lab: Lab) -> None:
 
 def a_late_response_is_not_taken_for_another_field(lab: Lab) -> None:
     since = len(lab.messages)
+
+    def both_have_timed_out() -> bool:
+        """On a busy machine the poller may wake only after the late response, so the meters repeat the delay."""
+        waiting = False
+        for name in ("serial", "rtu"):
+            has_timed_out = any(status["state"] != "ok" for status in lab.received(f"{name}/1/status", since))
+            lab.meters[name].delay = 0 if has_timed_out else 1.5
+            waiting |= not has_timed_out
+        return not waiting
+
+    until("the timeouts", both_have_timed_out)
     for name in ("serial", "rtu"):
-        lab.meters[name].delay = 1.5
-    for name in ("serial", "rtu"):
-        lab.expect(f"{name}/1/status", lambda status: status["state"] != "ok", since)
         lab.expect(f"{name}/1/status", lambda status: status["state"] == "ok", since)
         for reading in lab.received(f"{name}/1/readings"):
             assert (reading["fields"].get("first", 111), reading["fields"].get("second", 222)) == (111, 222), reading
