@@ -6,6 +6,7 @@ use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::names;
 use serde_json::Value;
 
+use crate::parts::same_but;
 use crate::storage_class::{parameters, provisioner};
 use crate::validation::checks::{Errors, each, immutable, one_of, required};
 use crate::validation::resources::quantity_value;
@@ -52,7 +53,8 @@ pub(super) fn node(node: &Value, old: Option<&Value>) -> Vec<FieldError> {
             out.push(FieldError::duplicate(&path.child("name"), name));
         }
         let before = old.and_then(|old| drivers(old).iter().find(|before| text(before, "name") == name));
-        if before.is_some_and(|before| before != driver) {
+        // A node reports again how many volumes it can attach.
+        if before.is_some_and(|before| !same_but(driver, before, &["allocatable"])) {
             out.push(FieldError::invalid(&path, driver.clone(), "field is immutable"));
         }
     }
@@ -149,5 +151,12 @@ mod tests {
             assert_eq!(texts(&check(&good, Some(&good))), [""; 0]);
             assert_eq!(texts(&check(&bad, None)), [expected]);
         }
+    }
+
+    #[test]
+    fn only_the_allocatable_count_of_a_nodes_driver_may_change() {
+        let with = |id: &str, count: i32| json!({"spec": {"drivers": [{"name": "d", "nodeID": id, "allocatable": {"count": count}}]}});
+        assert_eq!(node(&with("a", 2), Some(&with("a", 1))).len(), 0);
+        assert_eq!(node(&with("b", 1), Some(&with("a", 1))).len(), 1);
     }
 }

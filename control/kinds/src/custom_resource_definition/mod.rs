@@ -1,6 +1,7 @@
 //! Definitions of custom resources. The API server serves the kinds that they define.
 
 pub(super) mod beta;
+mod columns;
 pub(super) mod defaults;
 mod validation;
 
@@ -10,7 +11,6 @@ use sampan_api::meta::{self, ObjectMeta};
 use serde_json::{Value, json};
 
 use super::parts::restore_parts;
-use crate::strategy::columns::generic;
 use crate::strategy::{Column, Context, Part, Strategy};
 use crate::structural;
 use crate::validation::view::{is_set, list, member, set, text, texts, walk};
@@ -89,11 +89,11 @@ impl Strategy for Definitions {
     }
 
     fn columns(&self) -> &'static [Column] {
-        generic::GENERIC
+        columns::COLUMNS
     }
 
-    fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        generic::cells(object, now)
+    fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        columns::cells(object)
     }
 }
 

@@ -130,7 +130,7 @@ fn service(service: &Value, path: &FieldPath, out: &mut Errors) {
     if name.is_empty() {
         out.push(FieldError::required(&at.child("name"), ""));
     } else {
-        each(&at.child("name"), name, names::is_dns1035_label(name), out);
+        each(&at.child("name"), name, names::is_dns1123_label(name), out);
     }
     let port = member(service, "port");
     let (number, name, at) = (int(port, "number").unwrap_or_default(), text(port, "name"), at.child("port"));

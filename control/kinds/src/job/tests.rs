@@ -114,6 +114,20 @@ fn only_what_a_running_job_can_follow_is_changed() {
     assert_eq!(changed(&old, &placed).len(), 1);
     let waiting = with(&json!({"completions": 3, "suspend": true}));
     assert_eq!(changed(&waiting, &placed), [""; 0]);
+    placed["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1"}});
+    let (started, suspended) = ("2026-01-01T00:00:00Z", json!([{"type": "Suspended", "status": "True"}]));
+    for (status, errors) in [
+        (json!({}), 0),
+        (json!({"startTime": started}), 1),
+        (json!({"startTime": started, "conditions": suspended}), 0),
+        (json!({"startTime": started, "conditions": suspended, "active": 1}), 1),
+    ] {
+        let mut waiting = waiting.clone();
+        waiting["status"] = status.clone();
+        assert_eq!(changed(&waiting, &placed).len(), errors, "{status}");
+    }
+    placed["spec"]["template"]["spec"]["containers"][0]["image"] = json!("other");
+    assert_eq!(changed(&waiting, &placed).len(), 1);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::{policies, selector};
 use crate::pod::validation as pod;
 use crate::replicas::validation::none_negative;
 use crate::validation::checks::{Errors, each, immutable, one_of};
-use crate::validation::view::{int, is_set, list, member, opt_text, part, remove, same, text, walk};
+use crate::validation::view::{int, is_set, list, member, opt_text, part, remove, restore, same, text, walk};
 
 /// Maximum parallelism of an indexed job; with more completions than this, it must limit the failed indexes.
 const COMPLETIONS_SOFT_LIMIT: i64 = 100_000;
@@ -185,8 +185,9 @@ pub(super) fn changes(object: &Value, old: &Value, out: &mut Errors) {
         immutable(member(new, name), member(before, name), &path.child(name), out);
     }
     let mut template = member(new, "template").clone();
-    if may_change_scheduling(old) {
+    if is_idle(old) {
         copy_placement(&mut template, member(before, "template"));
+        copy_resources(&mut template, member(before, "template"));
     }
     immutable(&template, member(before, "template"), &path.child("template"), out);
 }
@@ -206,9 +207,30 @@ fn completions(new: &Value, old: &Value, path: &FieldPath, out: &mut Errors) {
     }
 }
 
-/// Whether a job has not started, so that a queue may still change its scheduling directives.
-fn may_change_scheduling(old: &Value) -> bool {
-    is_set(member(old, "spec"), "suspend") && part(member(old, "status"), "startTime").is_none()
+/// Whether a job is suspended and has no active pods, so that a queue may change its scheduling directives and
+/// resources.
+fn is_idle(job: &Value) -> bool {
+    let status = member(job, "status");
+    let has_started = part(status, "startTime").is_some();
+    let has_stopped = holds(status, "Suspended");
+    let active = int(status, "active").unwrap_or_default();
+    is_set(member(job, "spec"), "suspend") && (!has_started || has_stopped) && active == 0
+}
+
+/// Whether a status has a condition of this type that is true.
+fn holds(status: &Value, kind: &str) -> bool {
+    list(status, "conditions").iter().any(|c| text(c, "type") == kind && text(c, "status") == "True")
+}
+
+/// Copies the resources of the containers, so that a comparison ignores them.
+fn copy_resources(template: &mut Value, old: &Value) {
+    for group in ["containers", "initContainers"] {
+        let containers = template.get_mut("spec").and_then(|spec| spec.get_mut(group));
+        let containers = containers.and_then(Value::as_array_mut).into_iter().flatten();
+        for (container, before) in containers.zip(list(member(old, "spec"), group)) {
+            restore(container, before, "resources");
+        }
+    }
 }
 
 /// Copies the scheduling directives, so that a comparison ignores them.
@@ -220,7 +242,7 @@ fn copy_placement(template: &mut Value, old: &Value) {
         for name in names.into_iter().filter(|name| !name.is_empty()) {
             let Some(members) = template.get_mut(part) else { continue };
             drop(remove(members, name));
-            crate::validation::view::restore(members, member(old, part), name);
+            restore(members, member(old, part), name);
         }
     }
 }
@@ -230,9 +252,6 @@ pub(super) fn status(object: &Value, old: &Value) -> Errors {
     let mut out = Errors::new();
     let (status, path) = (member(object, "status"), FieldPath::new("status"));
     none_negative(status, &["active", "ready", "succeeded", "failed", "terminating"], &path, &mut out);
-    let holds = |status: &Value, kind: &str| {
-        list(status, "conditions").iter().any(|c| text(c, "type") == kind && text(c, "status") == "True")
-    };
     let conditions = || member(status, "conditions").clone();
     let at = path.child("conditions");
     if holds(status, "Complete") && holds(status, "Failed") {

@@ -54,9 +54,21 @@ pub(super) fn cells(node: &Value, now: Timestamp) -> Vec<Value> {
         address("InternalIP"),
         address("ExternalIP"),
         or(text(info, "osImage"), "<unknown>"),
-        or(text(info, "kernelVersion"), "<unknown>"),
+        kernel(info),
         or(text(info, "containerRuntimeVersion"), "<unknown>"),
     ]
+}
+
+/// The kernel's version and the architecture: `6.1 (arm64)`.
+fn kernel(info: &Value) -> Value {
+    let version = match text(info, "kernelVersion") {
+        "" => "<unknown>",
+        version => version,
+    };
+    match text(info, "architecture") {
+        "" => version.into(),
+        architecture => format!("{version} ({architecture})").into(),
+    }
 }
 
 fn conditions(node: &Value) -> String {
@@ -107,7 +119,8 @@ mod tests {
             "status": {
                 "conditions": [{"type": "MemoryPressure", "status": "False"}, {"type": "Ready", "status": "True"}],
                 "addresses": [{"type": "Hostname", "address": "h"}, {"type": "InternalIP", "address": "10.0.0.1"}],
-                "nodeInfo": {"kubeletVersion": "v1.35.0", "osImage": "Debian", "kernelVersion": "6.1", "containerRuntimeVersion": "sampan://0.1.0"},
+                "nodeInfo": {"kubeletVersion": "v1.37.0", "osImage": "Debian", "kernelVersion": "6.1", "architecture": "arm64",
+                    "containerRuntimeVersion": "sampan://0.1.0"},
             },
         });
         assert_eq!(
@@ -117,11 +130,11 @@ mod tests {
                 "Ready,SchedulingDisabled",
                 "control-plane,edge",
                 "60s",
-                "v1.35.0",
+                "v1.37.0",
                 "10.0.0.1",
                 "<none>",
                 "Debian",
-                "6.1",
+                "6.1 (arm64)",
                 "sampan://0.1.0"
             ])
             .as_array()

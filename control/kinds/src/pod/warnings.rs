@@ -1,4 +1,4 @@
-//! The fields of a pod that are accepted and have no effect here: the one list.
+//! The fields of a pod that are accepted and have no effect here: the one list, apart from [`crate::newer_fields`].
 //!
 //! Such a field is valid API, so it is accepted; the response names it in a `Warning` header. A change that implements
 //! a field removes its row.
@@ -114,6 +114,13 @@ const MOUNT: &[Row] = &[
     Row(&["recursiveReadOnly"], UsageCondition::OtherThan("Disabled"), NO_EFFECT),
 ];
 
+/// Fields of a container's restart rule.
+const RESTART_RULE: &[Row] = &[Row(
+    &["action"],
+    UsageCondition::OtherThan("Restart"),
+    "only Restart is supported: this rule has no effect",
+)];
+
 /// Fields of a volume whose source is mounted.
 const VOLUME: &[Row] = &[
     Row(
@@ -174,6 +181,9 @@ pub(crate) fn of_spec(spec: &Value, path: &FieldPath) -> Vec<String> {
         rows(CONTAINER, container, path, &mut out);
         for (i, mount) in list(container, "volumeMounts").iter().enumerate() {
             rows(MOUNT, mount, &path.child("volumeMounts").index(i), &mut out);
+        }
+        for (i, rule) in list(container, "restartPolicyRules").iter().enumerate() {
+            rows(RESTART_RULE, rule, &path.child("restartPolicyRules").index(i), &mut out);
         }
         resources(container, &path.child("resources"), &mut out);
     });
@@ -287,6 +297,10 @@ mod tests {
             (
                 json!({"containers": [{"volumeMounts": [{"mountPropagation": "HostToContainer"}]}]}),
                 "spec.containers[0].volumeMounts[0].mountPropagation: has no effect for WebAssembly containers",
+            ),
+            (
+                json!({"containers": [{"restartPolicyRules": [{"action": "RestartAllContainers"}]}]}),
+                "spec.containers[0].restartPolicyRules[0].action: only Restart is supported: this rule has no effect",
             ),
             (
                 json!({"volumes": [{"nfs": {}}]}),

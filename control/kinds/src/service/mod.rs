@@ -19,7 +19,10 @@ use crate::service_range::ServiceRanges;
 use crate::strategy::claims::{Allocator, Claim, RangeFull};
 use crate::strategy::{Column, Context, Part, Strategy};
 use crate::validation::checks::ratcheted;
-use crate::validation::view::{member, set, text};
+use crate::validation::view::{list, member, set, text};
+
+const EXTERNAL_IPS_DEPRECATED: &str =
+    "spec.externalIPs is deprecated and may no longer be implemented in some clusters";
 
 /// The strategy of services.
 pub(super) struct Services {
@@ -34,7 +37,7 @@ impl Strategy for Services {
 
     /// A service's name is a host name.
     fn validate_name(&self, name: &str) -> Vec<String> {
-        names::is_dns1035_label(name)
+        names::is_dns1123_label(name)
     }
 
     fn prepare_for_create(&self, _cx: &Context, object: &mut Value) {
@@ -56,9 +59,21 @@ impl Strategy for Services {
 
     fn warnings(&self, _cx: &Context, object: &Value) -> Vec<String> {
         let spec = member(object, "spec");
-        let asked = text(spec, "type") == "LoadBalancer" && !text(spec, "loadBalancerIP").is_empty();
-        let text = "spec.loadBalancerIP: has an effect only if it is in the servers' --load-balancer-range";
-        asked.then(|| text.to_owned()).into_iter().collect()
+        let mut out = Vec::new();
+        if !list(spec, "externalIPs").is_empty() {
+            out.push(EXTERNAL_IPS_DEPRECATED.to_owned());
+        }
+        if text(spec, "type") == "LoadBalancer" && !text(spec, "loadBalancerIP").is_empty() {
+            let text =
+                "spec.loadBalancerIP: has an effect only if it is in the servers' --load-balancer-range";
+            out.push(text.to_owned());
+        }
+        out
+    }
+
+    fn warnings_on_update(&self, cx: &Context, object: &Value, old: &Value) -> Vec<String> {
+        let known = self.warnings(cx, old);
+        self.warnings(cx, object).into_iter().filter(|warning| !known.contains(warning)).collect()
     }
 
     fn prepare_for_update(&self, cx: &Context, object: &mut Value, old: &Value) {

@@ -14,6 +14,8 @@ struct Pod<'a> {
     annotations: ObjectMeta<'a>,
     spec: &'a Value,
     level: Level,
+    /// The minor version of the rules; none for the latest.
+    minor: Option<u32>,
 }
 
 /// Why a pod is not allowed: a short name, and which part of the pod violates the rule.
@@ -82,6 +84,10 @@ const HARMLESS_SYSCTLS: &[&str] = &[
     "net.ipv4.tcp_wmem",
 ];
 
+/// Sysctls that are allowed from version 1.37 of the rules on.
+const HARMLESS_SYSCTLS_SINCE_37: &[&str] =
+    &["net.ipv4.tcp_notsent_lowat", "net.ipv4.tcp_slow_start_after_idle"];
+
 const VOLUMES: &[&str] = &[
     "configMap",
     "csi",
@@ -96,7 +102,12 @@ const VOLUMES: &[&str] = &[
 
 /// What a pod (or a template) does that the rules do not allow.
 pub(super) fn violations(rules: Rules, pod: &Value) -> Vec<Violation> {
-    let pod = Pod { annotations: ObjectMeta::of(pod), spec: member(pod, "spec"), level: rules.level };
+    let pod = Pod {
+        annotations: ObjectMeta::of(pod),
+        spec: member(pod, "spec"),
+        level: rules.level,
+        minor: rules.minor,
+    };
     let checks = match rules.level {
         Level::Privileged => return Vec::new(),
         Level::Baseline => BASELINE.iter().chain(&[]),
@@ -353,7 +364,9 @@ fn seccomp(pod: Pod<'_>) -> Option<Violation> {
 
 fn sysctls(pod: Pod<'_>) -> Option<Violation> {
     let names = list(pod.security(), "sysctls").iter().map(|sysctl| text(sysctl, "name"));
-    let bad: Vec<&str> = names.filter(|name| !HARMLESS_SYSCTLS.contains(name)).collect();
+    let newer = if pod.minor.is_none_or(|minor| minor >= 37) { HARMLESS_SYSCTLS_SINCE_37 } else { &[] };
+    let bad: Vec<&str> =
+        names.filter(|name| !HARMLESS_SYSCTLS.contains(name) && !newer.contains(name)).collect();
     if bad.is_empty() { None } else { violation("forbidden sysctls", bad.join(", ")) }
 }
 
@@ -546,5 +559,17 @@ mod tests {
             "restricted volume types (volume \"v\" uses restricted volume type \"hostPath\"), runAsUser=0 (pod must not set \
              runAsUser=0)"
         );
+    }
+
+    #[test]
+    fn a_sysctl_is_allowed_from_the_version_that_added_it() {
+        let pod = json!({"spec": {"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_notsent_lowat"}]}}});
+        for (minor, expected) in [(Some(36), 1), (Some(37), 0), (None, 0)] {
+            assert_eq!(
+                violations(Rules { level: Level::Baseline, minor }, &pod).len(),
+                expected,
+                "{minor:?}"
+            );
+        }
     }
 }

@@ -169,7 +169,7 @@ fn restart_policy(container: &Value, path: &FieldPath, out: &mut Errors) {
     }
     for (i, rule) in rules.iter().enumerate() {
         let path = path.index(i);
-        one_of(text(rule, "action"), &["Restart"], &path.child("action"), out);
+        one_of(text(rule, "action"), &["Restart", "RestartAllContainers"], &path.child("action"), out);
         let path = path.child("exitCodes");
         let Some(codes) = part(rule, "exitCodes") else {
             out.push(FieldError::required(&path, "must be specified"));

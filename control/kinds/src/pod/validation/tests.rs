@@ -170,9 +170,9 @@ fn fields_of_containers() {
         ),
         (
             "restartPolicyRules",
-            json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [3]}}]),
+            json!([{"action": "RestartPod", "exitCodes": {"operator": "In", "values": [3]}}]),
             "spec.containers[0].restartPolicy: Required value: must specify restartPolicy when restart rules are used\n\
-             spec.containers[0].restartPolicyRules[0].action: Unsupported value: \"RestartAllContainers\": supported values: \"Restart\"",
+             spec.containers[0].restartPolicyRules[0].action: Unsupported value: \"RestartPod\": supported values: \"Restart\", \"RestartAllContainers\"",
         ),
         (
             "resizePolicy",

@@ -7,9 +7,12 @@ use super::{AGE_TEXT, NAME, name};
 use crate::strategy::Column;
 use crate::validation::view::{member, text};
 
+/// When the object was created.
+pub(crate) const CREATED_AT: Column =
+    Column { name: "Created At", kind: "date", format: "", description: AGE_TEXT, priority: 0 };
+
 /// The columns of any kind.
-pub const GENERIC: &[Column] =
-    &[NAME, Column { name: "Created At", kind: "date", format: "", description: AGE_TEXT, priority: 0 }];
+pub const GENERIC: &[Column] = &[NAME, CREATED_AT];
 
 /// The cells of any kind.
 pub fn cells(object: &Value, _now: Timestamp) -> Vec<Value> {
