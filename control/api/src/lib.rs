@@ -36,3 +36,4 @@ pub mod status;
 pub mod strict;
 pub mod structural;
 pub mod time;
+pub mod version;

@@ -247,11 +247,7 @@ mod tests {
             (
                 "io.k8s.api.rbac.v1.RoleBinding",
                 json!({"subjects": [{"kind": "User", "name": "a"}]}),
-                vec![
-                    "roleRef.apiGroup: Required value",
-                    "roleRef.kind: Required value",
-                    "roleRef.name: Required value",
-                ],
+                vec!["roleRef.kind: Required value", "roleRef.name: Required value"],
             ),
             ("io.k8s.api.core.v1.ServiceAccount", json!({"imagePullSecrets": [{}]}), vec![]),
             // Only controllers write these.

@@ -10,12 +10,10 @@ use parking_lot::Mutex;
 use sampan_api::openapi::{self, Features, Form, Group};
 use sampan_api::scheme::{GroupVersion, Scheme};
 use sampan_api::status::Status;
+use sampan_api::version::GIT_VERSION;
 
 use crate::body::Body;
 use crate::memory::{Account, Urgency};
-
-/// The version that we claim to be: Kubernetes' and, behind the plus, our own.
-pub(crate) const GIT_VERSION: &str = concat!("v1.35.0+sampan.", env!("CARGO_PKG_VERSION"));
 
 const FEATURES: Features = Features { server_side_apply: true };
 /// Of Zstandard.

@@ -27,6 +27,7 @@ mod lease;
 mod limit_range;
 mod namespace;
 mod network_policy;
+pub mod newer_fields;
 mod node;
 pub mod old;
 pub(crate) mod parts;

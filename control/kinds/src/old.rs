@@ -3,7 +3,8 @@
 //! `batch/v1beta1`, disruption budgets of `policy/v1beta1`, autoscalers of `autoscaling/v2beta2`, roles and
 //! their bindings of `rbac.authorization.k8s.io/v1beta1`, definitions of `apiextensions.k8s.io/v1beta1`, ingresses
 //! of `networking.k8s.io/v1beta1`, policies and webhooks of `admissionregistration.k8s.io/v1beta1`, and the betas of
-//! API services, priority classes, storage classes and CSI drivers.
+//! API services, priority classes, storage classes and CSI drivers. The betas of mutating policies and trust bundles,
+//! which Kubernetes has only deprecated, are here too.
 //!
 //! They are accepted with a warning, completed as their version was, and stored as the stable version,
 //! from which they differ in nothing but defaults (definitions and ingresses are rewritten).
@@ -50,6 +51,8 @@ pub enum Version {
     NetworkingBeta1,
     /// `admissionregistration.k8s.io/v1beta1`.
     AdmissionBeta1,
+    /// `certificates.k8s.io/v1beta1`.
+    CertificatesBeta1,
     /// The `v1beta1` of another group, with its successor.
     OtherBeta1(&'static str),
 }
@@ -68,6 +71,7 @@ impl Version {
             ("apiextensions.k8s.io", "v1beta1") => Self::DefinitionsBeta1,
             ("networking.k8s.io", "v1beta1") => Self::NetworkingBeta1,
             ("admissionregistration.k8s.io", "v1beta1") => Self::AdmissionBeta1,
+            ("certificates.k8s.io", "v1beta1") => Self::CertificatesBeta1,
             ("apiregistration.k8s.io", "v1beta1") => Self::OtherBeta1("apiregistration.k8s.io/v1"),
             ("scheduling.k8s.io", "v1beta1") => Self::OtherBeta1("scheduling.k8s.io/v1"),
             ("storage.k8s.io", "v1beta1") => Self::OtherBeta1("storage.k8s.io/v1"),
@@ -93,8 +97,8 @@ impl Version {
             Self::AdmissionBeta1 if plural.starts_with("validating") => {
                 Some(["v1.31", "v1.34", "admissionregistration.k8s.io/v1"])
             }
-            // Kubernetes still serves the mutating policies of this version.
-            Self::AdmissionBeta1 => None,
+            Self::AdmissionBeta1 => Some(["v1.37", "v1.40", "admissionregistration.k8s.io/v1"]),
+            Self::CertificatesBeta1 => Some(["v1.37", "v1.40", "certificates.k8s.io/v1"]),
             Self::AppsBeta2 => Some(["v1.9", "v1.16", "apps/v1"]),
             Self::AppsBeta1 | Self::Extensions => Some(["v1.8", "v1.16", "apps/v1"]),
             Self::BatchBeta1 => Some(["v1.21", "v1.25", "batch/v1"]),
@@ -107,7 +111,7 @@ impl Version {
 
     /// How dependents were handled in it by default.
     pub fn dependents(self) -> Dependents {
-        if matches!(self, Self::Stable | Self::AdmissionBeta1) {
+        if matches!(self, Self::Stable | Self::AdmissionBeta1 | Self::CertificatesBeta1) {
             Dependents::Deleted
         } else {
             Dependents::Orphaned
@@ -187,6 +191,14 @@ mod tests {
                 "ingresses",
                 Some(
                     "extensions/v1beta1 Ingress is deprecated in v1.14+, unavailable in v1.22+; use networking.k8s.io/v1 Ingress",
+                ),
+            ),
+            (
+                "admissionregistration.k8s.io",
+                "v1beta1",
+                "mutatingadmissionpolicies",
+                Some(
+                    "admissionregistration.k8s.io/v1beta1 MutatingAdmissionPolicy is deprecated in v1.37+, unavailable in v1.40+; use admissionregistration.k8s.io/v1 MutatingAdmissionPolicy",
                 ),
             ),
             ("apps", "v1", "deployments", None),

@@ -265,7 +265,7 @@ impl Config {
             meter: sampan_meter::Meter::default(),
             shutdown_grace: Duration::from_secs(30),
             shutdown_grace_critical: Duration::from_secs(10),
-            version: format!("v1.35.0+sampan.{}", env!("CARGO_PKG_VERSION")),
+            version: sampan_api::version::GIT_VERSION.to_owned(),
             stand_ins: true,
         }
     }

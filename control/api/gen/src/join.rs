@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::field_list::GoFields;
 use crate::markers;
 use crate::openapi::{Property, Type};
-use crate::protobuf::{self, Kind, Shape};
+use crate::protobuf::{self, Kind, Origin, Shape};
 use crate::table::{Field, Message, Table};
 
 /// The prefix of every name in OpenAPI.
@@ -37,6 +37,7 @@ const SPECIAL: &[(&str, &str)] = &[
     ("apimachinery.pkg.apis.meta.v1.FieldsV1", "fieldsV1"),
     ("apimachinery.pkg.apis.meta.v1.Verbs", "strings"),
     ("apimachinery.pkg.runtime.RawExtension", "rawExtension"),
+    ("api.authentication.v1.AttestationValue", "strings"),
     ("api.authentication.v1.ExtraValue", "strings"),
     ("api.authorization.v1.ExtraValue", "strings"),
     ("api.certificates.v1.ExtraValue", "strings"),
@@ -45,6 +46,10 @@ const SPECIAL: &[(&str, &str)] = &[
     ("apiextensions_apiserver.pkg.apis.apiextensions.v1.JsonSchemaPropsOrBool", "schemaOrBool"),
     ("apiextensions_apiserver.pkg.apis.apiextensions.v1.JsonSchemaPropsOrStringArray", "schemaOrStrings"),
 ];
+
+/// Lists that OpenAPI no longer requires: type and field. They stay required, so that an empty one is written as `[]`,
+/// because clients that were generated from an earlier version refuse `null` there.
+const STILL_REQUIRED: &[(&str, &str)] = &[("EndpointSlice", "endpoints")];
 
 struct Join<'a> {
     messages: BTreeMap<String, &'a protobuf::Message>,
@@ -106,7 +111,9 @@ impl<'a> Join<'a> {
     /// The full name under which a message goes into the table by itself, if it does.
     fn target(&self, name: &str) -> Option<String> {
         let message = self.messages.get(name)?;
-        if is_special(name) || !is_stable(&message.package) {
+        // A message of an unstable version is only listed if a stable one contains it.
+        let is_wanted = is_stable(&message.package) || message.origin == Origin::Added;
+        if is_special(name) || !is_wanted {
             return None;
         }
         if let Some(open) = self.open_type(name) {
@@ -122,7 +129,7 @@ impl<'a> Join<'a> {
     /// Adds a message. What is inlined takes its JSON names from the type that inlines it.
     fn message(&mut self, name: &str, target: String, inlined_by: Option<&'a Type>) {
         let Some(message) = self.messages.get(name).copied() else {
-            self.problems.push(format!("{name} is not in k8s-pb"));
+            self.problems.push(format!("{name} is neither in k8s-pb nor in added-fields.txt"));
             return;
         };
         let own = self.open_type(name);
@@ -131,6 +138,10 @@ impl<'a> Join<'a> {
         joined.atomic = markers::read(&message.docs).struct_type.as_deref() == Some("atomic");
         joined.description =
             own.map_or_else(|| markers::prose(&message.docs), |open| open.description.clone());
+        // OpenAPI has no lists, and the added ones have no documentation.
+        if let Some((_, _, kind)) = joined.kind.as_ref().filter(|_| joined.description.is_empty()) {
+            joined.description = format!("{kind} is a list of {} objects.", kind.trim_end_matches("List"));
+        }
         for field in &message.fields {
             let json = json_name(&field.name, open);
             match (&field.kind, json) {
@@ -197,7 +208,8 @@ impl<'a> Join<'a> {
         // k8s-openapi makes metadata required to have simpler types; the API does not require it.
         let metadata = json == "metadata" && open.is_some_and(|open| open.kind.is_some());
         let items = open.is_none() && json == "items" && short.ends_with("List");
-        let required = (listed && !metadata) || items;
+        let required = (listed && !metadata) || items || STILL_REQUIRED.contains(&(short, json));
+        let newer = open.and_then(|open| open.properties.get(json)).is_some_and(|property| property.newer);
         let is_metadata = json == "metadata" && matches!(field.kind, Kind::Message(_));
         Field {
             tag: field.tag,
@@ -206,6 +218,7 @@ impl<'a> Join<'a> {
             required,
             always: (required && !omitted) || written || is_metadata,
             pointer,
+            newer,
             values,
             markers: markers::read(&field.docs),
         }
@@ -255,7 +268,8 @@ impl<'a> Join<'a> {
             }
         }
         for missing in own.properties.keys().filter(|name| !names.contains(name)) {
-            self.problems.push(format!("{}.{missing} is not in k8s-pb", own.name));
+            self.problems
+                .push(format!("{}.{missing} is neither in k8s-pb nor in added-fields.txt", own.name));
         }
     }
 
@@ -282,6 +296,7 @@ fn add_type_meta(message: &mut Message, own: Option<&Type>) {
                 required: false,
                 always: false,
                 pointer: false,
+                newer: false,
                 values: Vec::new(),
                 markers: markers::Markers::default(),
             };
@@ -298,7 +313,8 @@ fn json_name(name: &str, open: Option<&Type>) -> Option<String> {
     open.properties.keys().find(|json| self::plain(json) == plain).cloned()
 }
 
-fn plain(name: &str) -> String {
+/// A name in lower case and without separators.
+pub(crate) fn plain(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
 

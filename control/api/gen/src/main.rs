@@ -1,12 +1,14 @@
 //! Generates the schema table of `sampan-api` from the sources of two crates: `k8s-pb` (protobuf
 //! tags, types, merge markers) and `k8s-openapi` (JSON names, descriptions, required fields), and
 //! from lists of what is in neither: the fields that are Go pointers, those that Go always writes, and
-//! those that take one of a few values. Messages that both lack stand in another list as they are written.
+//! those that take one of a few values. One more list has the protobuf fields that are newer than `k8s-pb`.
+//! Messages that both crates lack stand in another list as they are written.
 //!
 //! `cargo run -p sampan-api-gen` writes `control/api/generated/`; with `--check` it writes nothing
 //! and fails unless the files there are what it would write.
 #![allow(clippy::disallowed_methods, reason = "this code does not run on a node")]
 
+mod added;
 mod enums;
 mod error;
 mod field_list;
@@ -26,6 +28,7 @@ use std::process::ExitCode;
 use error::Error;
 use field_list::GoFields;
 
+const ADDED_FIELDS: &str = include_str!("../added-fields.txt");
 const ENUM_FIELDS: &str = include_str!("../enum-fields.txt");
 const OMITTED_FIELDS: &str = include_str!("../omitted-fields.txt");
 const POINTER_FIELDS: &str = include_str!("../pointer-fields.txt");
@@ -64,8 +67,10 @@ fn mode() -> Result<Mode, Error> {
 
 fn run(mode: &Mode) -> Result<String, Error> {
     let sources = sources::find()?;
-    let messages = protobuf::read(&sources.k8s_pb)?;
-    let types = openapi::read(&sources.k8s_openapi)?;
+    let mut messages = protobuf::read(&sources.k8s_pb)?;
+    added::add(ADDED_FIELDS, &mut messages)?;
+    let mut types = openapi::read(&sources.served_types)?;
+    openapi::merge_client_types(&mut types, openapi::read(&sources.client_types)?);
     let go = GoFields {
         pointers: field_list::read(POINTER_FIELDS)?,
         written: field_list::read(WRITTEN_FIELDS)?,

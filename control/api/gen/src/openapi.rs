@@ -28,6 +28,8 @@ pub(crate) struct Property {
     pub(crate) description: String,
     /// What the type looks like, in the words of [`shape_of`].
     pub(crate) shape: String,
+    /// Whether the typed clients know the type, but not this property.
+    pub(crate) newer: bool,
 }
 
 /// Reads all types, by name in lower case (prost changes the case of acronyms).
@@ -53,6 +55,23 @@ pub(crate) fn read(directory: &Path) -> Result<BTreeMap<String, Type>, Error> {
         }
     }
     Ok(types)
+}
+
+/// Compares the served types with the older ones of the typed clients. Marks the properties that those lack, and
+/// adds the types and properties that Kubernetes has dropped since, so that they stay accepted.
+pub(crate) fn merge_client_types(served: &mut BTreeMap<String, Type>, client: BTreeMap<String, Type>) {
+    for (key, older) in client {
+        let Some(current) = served.get_mut(&key) else {
+            served.insert(key, older);
+            continue;
+        };
+        for (name, property) in &mut current.properties {
+            property.newer = !older.properties.contains_key(name);
+        }
+        for (name, property) in older.properties {
+            current.properties.entry(name).or_insert(property);
+        }
+    }
 }
 
 fn trait_name(item: &ItemImpl) -> Option<String> {
@@ -110,7 +129,8 @@ fn read_object(schema: &Value, into: &mut Type) {
     let required = schema.get("required").and_then(Value::as_array).into_iter().flatten();
     into.required = required.filter_map(Value::as_str).map(str::to_owned).collect();
     for (name, property) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
-        let property = Property { description: text(property, "description"), shape: shape_of(property) };
+        let property =
+            Property { description: text(property, "description"), shape: shape_of(property), newer: false };
         into.properties.insert(name.clone(), property);
     }
 }
@@ -244,5 +264,20 @@ mod tests {
             read.properties.iter().map(|(name, p)| (name.as_str(), p.shape.as_str())).collect();
         assert_eq!(shapes, [("list", "[]ref"), ("map", "map:integer/int32"), ("other", "ref")]);
         assert_eq!(read.properties["other"].description, "The other.");
+    }
+
+    #[test]
+    fn dropped_types_and_properties_stay_and_newer_properties_are_marked() {
+        let with = |names: &[&str]| Type {
+            properties: names.iter().map(|name| ((*name).to_owned(), Property::default())).collect(),
+            ..Type::default()
+        };
+        let mut served = BTreeMap::from([("spec".to_owned(), with(&["kept", "new"]))]);
+        let client = [("spec".to_owned(), with(&["dropped", "kept"])), ("gone".to_owned(), with(&["a"]))];
+        merge_client_types(&mut served, client.into());
+        let properties = served["spec"].properties.iter();
+        let found: Vec<_> = properties.map(|(name, property)| (name.as_str(), property.newer)).collect();
+        assert_eq!(found, [("dropped", false), ("kept", false), ("new", true)]);
+        assert!(served["gone"].properties.contains_key("a"));
     }
 }

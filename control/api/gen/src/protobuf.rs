@@ -15,6 +15,16 @@ pub(crate) struct Message {
     pub(crate) name: String,
     pub(crate) docs: Vec<String>,
     pub(crate) fields: Vec<Field>,
+    pub(crate) origin: Origin,
+}
+
+/// Where a message is defined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// In k8s-pb.
+    Crate,
+    /// In `added-fields.txt`.
+    Added,
 }
 
 impl Message {
@@ -57,7 +67,14 @@ pub(crate) fn read(directory: &Path) -> Result<Vec<Message>, Error> {
             if let Item::Struct(item) = item {
                 let name = item.ident.to_string();
                 let fields = read_fields(&package, &name, &item.fields)?;
-                messages.push(Message { package: package.clone(), name, docs: docs(&item.attrs), fields });
+                let docs = docs(&item.attrs);
+                messages.push(Message {
+                    package: package.clone(),
+                    name,
+                    docs,
+                    fields,
+                    origin: Origin::Crate,
+                });
             }
         }
     }

@@ -7,11 +7,19 @@ use serde_json::Value;
 
 use crate::error::Error;
 
+/// The module of k8s-openapi for the Kubernetes version that is served. The crate's sources have all its modules,
+/// whichever feature is enabled.
+const SERVED: &str = "v1_37";
+
+/// The module that the workspace's typed clients use: the feature of k8s-openapi in `Cargo.toml`.
+const TYPED: &str = "v1_35";
+
 /// Where the sources are.
 pub(crate) struct Sources {
     pub(crate) k8s_pb: PathBuf,
     pub(crate) k8s_pb_version: String,
-    pub(crate) k8s_openapi: PathBuf,
+    pub(crate) served_types: PathBuf,
+    pub(crate) client_types: PathBuf,
     pub(crate) k8s_openapi_version: String,
 }
 
@@ -33,7 +41,8 @@ pub(crate) fn find() -> Result<Sources, Error> {
     Ok(Sources {
         k8s_pb: k8s_pb.join("src"),
         k8s_pb_version,
-        k8s_openapi: k8s_openapi.join("src/v1_35"),
+        served_types: k8s_openapi.join("src").join(SERVED),
+        client_types: k8s_openapi.join("src").join(TYPED),
         k8s_openapi_version,
     })
 }

@@ -39,6 +39,8 @@ pub(crate) struct Field {
     /// Whether Go's encoder writes it even if it is not set.
     pub(crate) always: bool,
     pub(crate) pointer: bool,
+    /// Whether it is newer than the types of the typed clients.
+    pub(crate) newer: bool,
     /// The values that it may have; none where any may be.
     pub(crate) values: Vec<String>,
     pub(crate) markers: Markers,

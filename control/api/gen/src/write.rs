@@ -77,6 +77,9 @@ fn field_line(json: &str, field: &Field, within: &str) -> String {
     if field.pointer {
         line.push_str(" pointer");
     }
+    if field.newer {
+        line.push_str(" newer");
+    }
     let markers = &field.markers;
     match markers.list_type.as_deref() {
         Some("map") => {
@@ -166,6 +169,7 @@ mod tests {
             required: true,
             always: true,
             pointer: false,
+            newer: false,
             values: Vec::new(),
             markers: Markers {
                 list_type: Some("map".to_owned()),

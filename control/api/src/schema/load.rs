@@ -146,6 +146,7 @@ fn read_field(rest: &'static str, draft: &mut Draft, names: &[&'static str]) -> 
         required: false,
         always: false,
         pointer: false,
+        newer: false,
         inline: false,
         list_type: None,
         map_type: None,
@@ -228,6 +229,7 @@ fn read_flag(word: &'static str, field: &mut Field) -> Result<(), &'static str> 
         None => match word {
             "required" => field.required = true,
             "always" => field.always = true,
+            "newer" => field.newer = true,
             "pointer" => field.pointer = true,
             _ => return Err("an unknown flag"),
         },

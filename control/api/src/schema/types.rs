@@ -104,6 +104,9 @@ pub struct Field {
     /// Whether the field is a pointer in Kubernetes' types, so that zero, `false` and `""` differ
     /// from absence.
     pub pointer: bool,
+    /// Whether the field is newer than the types of `k8s-openapi` that controllers, scheduler and kubelet use, so
+    /// that they do not see it.
+    pub newer: bool,
     /// Whether the field comes from an inlined message.
     pub inline: bool,
     /// How a list merges in server-side apply; lists without one are atomic.

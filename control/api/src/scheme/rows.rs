@@ -1,4 +1,4 @@
-//! The rows of the scheme: every resource that is served, as Kubernetes 1.35 serves it.
+//! The rows of the scheme: every resource that is served, as Kubernetes serves it.
 //!
 //! A row states only what differs from its group's template; a new resource is a new row here.
 
@@ -281,8 +281,24 @@ const AUTOSCALER: Row = Row {
 };
 
 /// What something uses: measured when it is asked for, and never stored.
-const USAGE: Row =
-    Row { group: "metrics.k8s.io", version: "v1beta1", verbs: &[Verb::Get, Verb::List], ..CORE };
+const USAGE: Row = Row { group: "metrics.k8s.io", verbs: &[Verb::Get, Verb::List], ..CORE };
+
+const NODE_USAGE: Row = Row {
+    kind: "NodeMetrics",
+    plural: "nodes",
+    singular: "nodemetrics",
+    namespaced: false,
+    schema: "io.k8s.metrics.pkg.apis.metrics.v1.NodeMetrics",
+    ..USAGE
+};
+
+const POD_USAGE: Row = Row {
+    kind: "PodMetrics",
+    plural: "pods",
+    singular: "podmetrics",
+    schema: "io.k8s.metrics.pkg.apis.metrics.v1.PodMetrics",
+    ..USAGE
+};
 
 /// Disruption budgets, in each version that is accepted.
 const DISRUPTION_BUDGET: Row = Row {
@@ -785,21 +801,10 @@ static ROWS: &[Row] = &[
     POD_ADDRESS,
     DISRUPTION_BUDGET,
     Row { version: "v1beta1", short_names: &[], ..DISRUPTION_BUDGET },
-    Row {
-        kind: "NodeMetrics",
-        plural: "nodes",
-        singular: "nodemetrics",
-        namespaced: false,
-        schema: "io.k8s.metrics.pkg.apis.metrics.v1beta1.NodeMetrics",
-        ..USAGE
-    },
-    Row {
-        kind: "PodMetrics",
-        plural: "pods",
-        singular: "podmetrics",
-        schema: "io.k8s.metrics.pkg.apis.metrics.v1beta1.PodMetrics",
-        ..USAGE
-    },
+    NODE_USAGE,
+    Row { version: "v1beta1", ..NODE_USAGE },
+    POD_USAGE,
+    Row { version: "v1beta1", ..POD_USAGE },
     Row {
         kind: "SelfSubjectReview",
         plural: "selfsubjectreviews",

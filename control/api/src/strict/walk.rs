@@ -325,8 +325,8 @@ mod tests {
             ),
             (
                 "apps.v1.ControllerRevision",
-                json!({"data": {"a": null}, "revision": 0}),
-                json!({"data": {"a": null}, "revision": 0}),
+                json!({"data": {"a": null}, "revision": 1}),
+                json!({"data": {"a": null}, "revision": 1}),
             ),
         ];
         for (name, given, expected) in cases {

@@ -35,6 +35,7 @@ fn plain(name: &'static str, shape: Shape, kind: Kind) -> Field {
         required: false,
         always: false,
         pointer: true,
+        newer: false,
         inline: false,
         list_type: None,
         map_type: None,

@@ -10,12 +10,12 @@ use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 use sampan_api::scheme::Scheme;
 use sampan_api::status::Status;
+use sampan_api::version::{GIT_VERSION, MINOR};
 use serde_json::{Value, json};
 
 use crate::auth::JOIN_PATHS;
 use crate::body::Body;
 use crate::call::Call;
-use crate::openapi::GIT_VERSION;
 use crate::{metrics, respond};
 
 /// Answers a request for something that is no resource.
@@ -112,7 +112,7 @@ fn version() -> Value {
     let architecture = sampan_util::architecture::go_name();
     json!({
         "major": "1",
-        "minor": "35",
+        "minor": MINOR,
         "gitVersion": GIT_VERSION,
         // Only the shipped build names it: otherwise each commit would compile this crate anew.
         "gitCommit": option_env!("SAMPAN_COMMIT").unwrap_or_default(),

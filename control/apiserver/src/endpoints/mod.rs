@@ -54,6 +54,10 @@ pub(crate) async fn dispatch(call: Arc<Call>) -> Result<Response<Body>, Status> 
     if let Some(warning) = sampan_kinds::old::warning(resource) {
         call.warnings.add(warning);
     }
+    if call.query.get("shardSelector").is_some_and(|selector| !selector.is_empty()) {
+        call.warnings
+            .add("shardSelector: has no effect: the response has the objects of all shards".to_owned());
+    }
     // `OPTIONS` has no verb, so only users with all verbs get here.
     let options = (info.method == http::Method::OPTIONS && info.subresource == "proxy").then_some(Verb::Get);
     let verb = Verb::parse(&info.verb).or(options).ok_or_else(Status::method_not_allowed)?;

@@ -14,12 +14,12 @@ use metrics::{Gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 use sampan_api::scheme::Verb;
+use sampan_api::version::GIT_VERSION;
 use sampan_store::Storage;
 use sampan_util::exposition::{Exposition, MetricType};
 
 use crate::body::Body;
 use crate::catalog::Catalog;
-use crate::openapi::GIT_VERSION;
 use crate::request::{Query, RequestInfo};
 use crate::state::ServerState;
 pub(crate) use certificates::ClientCertificate;

@@ -83,6 +83,7 @@ impl Registry {
         for warning in self.strategy.warnings(&write.cx, &object).into_iter().chain(finalizers) {
             write.warnings.add(warning);
         }
+        self.warn_about_newer_fields(write, &object, None);
         self.default_as_read(&write.cx.requested, &mut object);
         Ok(object)
     }
@@ -128,6 +129,14 @@ impl Registry {
             if !errors.iter().any(|known| known.path.overlaps(&error.path)) {
                 errors.push(error);
             }
+        }
+    }
+
+    /// Names the fields that are stored, but that no component reads.
+    pub(super) fn warn_about_newer_fields(&self, write: &Write<'_>, object: &Value, old: Option<&Value>) {
+        let Some(message) = schema::message(&self.resource.schema) else { return };
+        for warning in sampan_kinds::newer_fields::warnings(message, object, old) {
+            write.warnings.add(warning);
         }
     }
 

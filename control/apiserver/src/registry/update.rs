@@ -146,6 +146,7 @@ impl Registry {
         for warning in warnings.into_iter().chain(finalizers) {
             write.warnings.add(warning);
         }
+        self.warn_about_newer_fields(write, &object, Some(&current.value));
         if unchanged(&object, &current.value) && !self.is_stale(write.namespace, name).await? {
             // First, so that a large object does not exist once more.
             drop(object);

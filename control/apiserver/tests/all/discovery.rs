@@ -48,8 +48,8 @@ async fn kube_discovers_what_is_served() {
     let core = discovered.groups().find(|g| g.name().is_empty()).unwrap();
     assert!(core.recommended_resources().iter().any(|(resource, _)| resource.kind == "Pod"));
     let version = c.client().apiserver_version().await.unwrap();
-    assert_eq!((version.major.as_str(), version.minor.as_str()), ("1", "35"));
-    assert!(version.git_version.starts_with("v1.35.0+sampan."));
+    assert_eq!((version.major.as_str(), version.minor.as_str()), ("1", "37"));
+    assert!(version.git_version.starts_with("v1.37.0+sampan."));
 }
 
 #[tokio::test]

@@ -28,6 +28,7 @@ mod ingresses;
 mod kinds;
 mod limits;
 mod lists;
+mod newer_fields;
 mod nodes;
 mod objects;
 mod old_charts;

@@ -33,6 +33,15 @@ async fn measured() -> Cluster {
 }
 
 #[tokio::test]
+async fn the_stable_version_has_the_same_figures() {
+    let c = measured().await;
+    let beta = c.get(&format!("{ROOT}/nodes/n1")).await.expect(200);
+    let stable = c.get("/apis/metrics.k8s.io/v1/nodes/n1").await.expect(200);
+    assert_eq!(stable["apiVersion"], "metrics.k8s.io/v1");
+    assert_eq!(stable["usage"], beta["usage"]);
+}
+
+#[tokio::test]
 async fn what_pods_and_nodes_use_is_asked_of_their_nodes() {
     let c = measured().await;
     let list = c.get(&format!("{ROOT}/pods")).await.expect(200);

@@ -56,7 +56,13 @@ pub(super) const ATTRIBUTES: Plain = Plain {
 pub(super) fn complete_driver(object: &mut Object) {
     let Some(spec) = fill::made(object, "spec") else { return };
     fill::absent(spec, "attachRequired", true);
-    for field in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
+    for field in [
+        "podInfoOnMount",
+        "preventPodSchedulingIfMissing",
+        "requiresRepublish",
+        "seLinuxMount",
+        "storageCapacity",
+    ] {
         fill::absent(spec, field, false);
     }
     fill::absent(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");

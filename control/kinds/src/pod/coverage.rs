@@ -50,7 +50,8 @@ fn silent(message: &Message, parents: &[&Field], unseen: &mut BTreeSet<(&str, &s
     // Validation refuses the fields that an ephemeral container cannot use.
     let name = if message.short_name() == "EphemeralContainer" { "Container" } else { message.short_name() };
     let (acting, mut found) = (acting(), Vec::new());
-    for field in message.fields {
+    // The tests of `newer_fields` cover the others.
+    for field in message.fields.iter().filter(|field| !field.newer) {
         let fields = [parents, &[field]].concat();
         if acting.contains(&(name, field.name)) {
             unseen.remove(&(name, field.name));

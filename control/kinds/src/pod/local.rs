@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::validation;
 use super::warnings;
+use crate::newer_fields;
 use crate::priority_class::critical_priority;
 use crate::validation::view::{member, part, text};
 
@@ -26,8 +27,10 @@ pub struct LocalPod {
 pub fn examine(mut written: Value) -> Result<LocalPod, Vec<String>> {
     let resource = scheme::by_gvr("", "v1", "pods")
         .ok_or_else(|| vec!["the pods resource is not registered".to_owned()])?;
+    let mut warnings = Vec::new();
     if let Some(message) = schema::message(&resource.schema) {
         strict::conform(message, &mut written).map_err(|error| vec![error.to_string()])?;
+        warnings = newer_fields::warnings(message, &written, None);
     }
     let mut complete = written.clone();
     crate::complete(resource, &mut complete);
@@ -49,7 +52,7 @@ pub fn examine(mut written: Value) -> Result<LocalPod, Vec<String>> {
         mistakes.push(format!("static pods may not reference {plural}"));
     }
     if mistakes.is_empty() {
-        let warnings = warnings::of_pod(&complete);
+        warnings.extend(warnings::of_pod(&complete));
         Ok(LocalPod { written, complete, warnings })
     } else {
         Err(mistakes)
@@ -97,5 +100,16 @@ mod tests {
             let mistakes = examine(pod(&spec)).unwrap_err();
             assert!(mistakes.iter().any(|mistake| mistake.contains(part)), "{part}: {mistakes:?}");
         }
+    }
+
+    #[test]
+    fn newer_fields_are_named() {
+        let spec =
+            json!({"containers": [{"name": "c", "image": "i"}], "schedulingGroup": {"podGroupName": "g"}});
+        let pod = examine(json!({"metadata": {"name": "p"}, "spec": spec})).unwrap();
+        assert_eq!(
+            pod.warnings,
+            ["spec.schedulingGroup: has no effect: sampan does not implement this field"]
+        );
     }
 }

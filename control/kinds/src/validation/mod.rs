@@ -1,4 +1,4 @@
-//! The validation that kinds share. Field paths, error types and messages are those of Kubernetes' 1.35 API server. A
+//! The validation that kinds share. Field paths, error types and messages are those of Kubernetes' API server. A
 //! kind's own validation is in its directory.
 //!
 //! Pure functions over objects as they are after decoding and defaulting; the strategies call them.

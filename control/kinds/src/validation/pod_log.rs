@@ -15,7 +15,7 @@ pub struct LogBounds<'a> {
     pub since_seconds: Option<i64>,
     /// `sinceTime`
     pub since_time: Option<&'a str>,
-    /// `stream`, which Kubernetes 1.35 has only behind a disabled feature gate.
+    /// `stream`, which Kubernetes has only behind a disabled feature gate.
     pub stream: Option<&'a str>,
 }
 

@@ -8,6 +8,18 @@ const NETWORKING: Row = Row { group: "networking.k8s.io", namespaced: false, ..C
 /// Devices, and the claims to them.
 const DEVICES: Row = Row { group: "resource.k8s.io", ..CORE };
 
+/// Certificates of CAs that pods may trust.
+const TRUST_BUNDLE: Row = Row {
+    group: "certificates.k8s.io",
+    kind: "ClusterTrustBundle",
+    plural: "clustertrustbundles",
+    singular: "clustertrustbundle",
+    namespaced: false,
+    schema: "io.k8s.api.certificates.v1.ClusterTrustBundle",
+    storage: Some(("certificates.k8s.io", "clustertrustbundles")),
+    ..CORE
+};
+
 pub(super) static ROWS: &[Row] = &[
     Row {
         kind: "IPAddress",
@@ -62,15 +74,6 @@ pub(super) static ROWS: &[Row] = &[
         storage: Some(("resource.k8s.io", "resourceslices")),
         ..DEVICES
     },
-    Row {
-        group: "certificates.k8s.io",
-        version: "v1beta1",
-        kind: "ClusterTrustBundle",
-        plural: "clustertrustbundles",
-        singular: "clustertrustbundle",
-        namespaced: false,
-        schema: "io.k8s.api.certificates.v1beta1.ClusterTrustBundle",
-        storage: Some(("certificates.k8s.io", "clustertrustbundles")),
-        ..CORE
-    },
+    TRUST_BUNDLE,
+    Row { version: "v1beta1", ..TRUST_BUNDLE },
 ];

@@ -34,6 +34,11 @@ pub(super) fn mounts(
         sub_paths(mount, &all, &path, out);
         propagation(mount, privileged, &all, out);
         recursive_read_only(mount, &all.child("recursiveReadOnly"), out);
+        // Each option restricts access, so a warning is not enough.
+        if !list(mount, "bindMountOptions").is_empty() {
+            let text = "sampan cannot enforce this restriction: bind mount options are not supported";
+            out.push(FieldError::forbidden(&path.child("bindMountOptions"), text));
+        }
     }
     block_devices(container, volumes, &path.child("volumeDevices"), out);
     variable_files(container, volumes, &path.child("env"), out);

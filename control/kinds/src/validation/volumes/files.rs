@@ -11,15 +11,23 @@ use crate::validation::checks::{
 };
 use crate::validation::refs::{self, ReferenceSite};
 use crate::validation::resources::quantity_of;
-use crate::validation::view::{list, opt_text, part, text};
+use crate::validation::view::{int, list, opt_text, part, text};
 
 const HOST_PATH_TYPES: &[&str] =
     &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
+
+/// The permissions of an `emptyDir` volume.
+pub(crate) const EMPTY_DIR_MODE: i64 = 0o777;
 
 pub(super) fn empty_dir(volume: &Volume<'_>, path: &FieldPath, out: &mut Errors) {
     if quantity_of(volume.source, "sizeLimit").is_some_and(|limit| limit < Quantity::default()) {
         let text = "SizeLimit field must be a valid resource quantity";
         out.push(FieldError::forbidden(&path.child("sizeLimit"), text));
+    }
+    // Any other mode restricts access, so a warning is not enough.
+    if int(volume.source, "mode").is_some_and(|mode| mode != EMPTY_DIR_MODE) {
+        let text = "sampan cannot enforce this restriction: only the default mode 0777 is supported";
+        out.push(FieldError::forbidden(&path.child("mode"), text));
     }
 }
 

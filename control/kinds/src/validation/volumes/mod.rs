@@ -10,6 +10,7 @@ pub(crate) mod persistent;
 mod projected;
 mod storage;
 
+pub(crate) use files::EMPTY_DIR_MODE;
 pub(crate) use projected::token_lifetime;
 
 use std::collections::BTreeMap;
