@@ -100,6 +100,9 @@ impl File {
 
 /// It is empty on a system that has none.
 fn boot_id() -> String {
+    if sampan_util::system::is_portable() {
+        return String::new();
+    }
     sampan_util::bounded::read_small_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 

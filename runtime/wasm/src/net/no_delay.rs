@@ -10,7 +10,7 @@ const MAX_DESCRIPTORS: usize = 4096;
 
 /// Sets `TCP_NODELAY` on this process's TCP sockets with this local port. A socket that is missed works too, only slower.
 pub(super) fn set(port: u16) {
-    let Ok(entries) = std::fs::read_dir("/proc/self/fd").or_else(|_| std::fs::read_dir("/dev/fd")) else {
+    let Ok(entries) = std::fs::read_dir(crate::system::descriptor_directory()) else {
         return;
     };
     let numbers = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());

@@ -49,6 +49,8 @@ sampan_util::by_system! {
     pub(crate) fn loadable(code: File) -> io::Result<File>;
     /// A path that leads to an open file even after its name was given to another one, if the system has such paths.
     pub(crate) fn descriptor_path(file: &File) -> Option<PathBuf>;
+    /// The directory that lists this process's descriptors.
+    pub(crate) fn descriptor_directory() -> &'static Path;
     /// Whether a directory is on a file system in memory.
     pub(crate) fn is_in_memory(directory: &Path) -> bool;
 

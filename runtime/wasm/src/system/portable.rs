@@ -70,6 +70,10 @@ pub(super) fn descriptor_path(_: &File) -> Option<PathBuf> {
     None
 }
 
+pub(super) fn descriptor_directory() -> &'static Path {
+    Path::new("/dev/fd")
+}
+
 pub(super) fn has_page_scan() -> bool {
     false
 }

@@ -69,6 +69,10 @@ pub(super) fn descriptor_path(file: &File) -> Option<PathBuf> {
     Some(format!("/proc/self/fd/{}", file.as_raw_fd()).into())
 }
 
+pub(super) fn descriptor_directory() -> &'static Path {
+    Path::new("/proc/self/fd")
+}
+
 pub(super) fn is_in_memory(directory: &Path) -> bool {
     rustix::fs::statfs(directory).is_ok_and(|disk| i128::from(disk.f_type) == i128::from(libc::TMPFS_MAGIC))
 }
