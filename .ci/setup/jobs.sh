@@ -1,5 +1,5 @@
 # Runs the steps of .ci/run side by side: most of them wait for a cluster more than they compute. Source it after lib.sh.
-# A job's output is printed when it ends. The first failure ends the script, and with it the other jobs.
+# A job's output is printed when it ends. After a failure the other jobs go on, so that one run shows all failures.
 # shellcheck shell=bash
 
 # Each job gets a process group, which can be ended as a whole. Without job control, it would also ignore SIGINT.
@@ -8,6 +8,7 @@ job_logs=$(mktemp -d)
 # The titles of the jobs that run, by their process IDs.
 declare -A job_titles=()
 job_times=()
+failed_jobs=()
 
 end_jobs() {
   local id
@@ -47,7 +48,8 @@ await_jobs() {
     cat "$job_logs/$id"
     if [ "$status" != 0 ]; then
       echo "FAILED: $title (exit code $status)"
-      exit 1
+      failed_jobs+=("$title")
+      continue
     fi
     # A job is another process, whose `not_checked` cannot add to this one's list.
     while read -r line; do unchecked+=("$line"); done < <(sed -n 's/^NOT CHECKED: //p' "$job_logs/$id")
@@ -74,7 +76,13 @@ await_job() {
   done
 }
 
-print_job_times() {
+# finish_jobs: waits for all jobs, lists their times, and ends the script if one has failed.
+finish_jobs() {
+  await_jobs 0
   say "seconds on the clock and of CPU time; $SECONDS s in all"
   printf '%s\n' "${job_times[@]}"
+  if [ "${#failed_jobs[@]}" != 0 ]; then
+    say "FAILED: ${failed_jobs[*]}"
+    exit 1
+  fi
 }

@@ -1,4 +1,4 @@
-//! The compiled code of the built-in images that most tests run. A debug build takes longer to compile them than most
+//! The compiled code of the built-in images. A debug build takes longer to compile them than most
 //! tests take, so they are compiled once, and each node starts with a copy of that cache, as a device does whose disk was
 //! prepared from an image.
 
@@ -6,10 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use sampan_images::Library;
+
 use crate::cluster::{binary, program_as};
 use crate::privileges::Privileges;
 
-const IMAGES: [&str; 3] = ["sampan/hello", "sampan/hello-http", "sampan/toolbox"];
 /// The cache of compiled code in a data directory.
 const CACHE: &str = "images/compiled";
 
@@ -19,8 +20,9 @@ static PREPARED: LazyLock<PathBuf> = LazyLock::new(|| {
     // Another process that compiled the same images would replace files while this one copies them.
     let lock = fs::File::create(data_dir.with_extension("lock")).unwrap();
     lock.lock().unwrap();
+    let images = Library::built_in().flat_map(|image| image.info.names);
     let mut pull = program_as(Privileges::Ordinary, binary());
-    let output = pull.args(["image", "pull"]).args(IMAGES).arg("--data-dir").arg(&data_dir).output().unwrap();
+    let output = pull.args(["image", "pull"]).args(images).arg("--data-dir").arg(&data_dir).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     data_dir
 });
