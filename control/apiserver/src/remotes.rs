@@ -173,7 +173,7 @@ fn set_user_headers(user: &UserInfo, headers: &mut HeaderMap) {
     }
     let mut say = |name: &str, value: &str| {
         let name = HeaderName::from_bytes(format!("{PREFIX}{name}").as_bytes());
-        if let (Ok(name), Ok(value)) = (name, HeaderValue::from_str(value)) {
+        if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value.as_bytes())) {
             headers.append(name, value);
         }
     };

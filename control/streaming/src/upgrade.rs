@@ -123,7 +123,7 @@ impl Negotiated {
         });
         let headers = response.headers_mut();
         if let Some(key) = &self.key
-            && let Ok(accept) = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
+            && let Ok(accept) = HeaderValue::from_bytes(derive_accept_key(key.as_bytes()).as_bytes())
         {
             headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
         }

@@ -262,7 +262,9 @@ fn change(headers: &mut HeaderMap, changes: &Headers) {
     // The proxy itself sets the host and the headers of a connection.
     let is_free = |name: &&String| !name.eq_ignore_ascii_case("host") && !is_hop_by_hop(name);
     let pair = |(name, value): &(String, String)| {
-        Some((Some(name).filter(is_free)?.parse::<HeaderName>().ok()?, HeaderValue::from_str(value).ok()?))
+        let name = Some(name).filter(is_free)?.parse::<HeaderName>().ok()?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
+        Some((name, value))
     };
     for (name, value) in changes.set.iter().filter_map(pair) {
         headers.insert(name, value);
@@ -331,6 +333,14 @@ mod tests {
             .collect();
         assert_eq!(names, ["a", "a", "none", "a"]);
         assert!(compiled(json!({})).backend(1).is_none());
+    }
+
+    #[test]
+    fn a_header_that_is_set_replaces_the_clients_whatever_its_characters() {
+        let mut request = parts("GET", "/", &[("x-site", "forged")]);
+        let changes = serde_json::from_value(json!({"set": [["x-site", "Zürich"]]})).unwrap();
+        change(&mut request.headers, &changes);
+        assert_eq!(request.headers["x-site"].as_bytes(), "Zürich".as_bytes());
     }
 
     #[test]

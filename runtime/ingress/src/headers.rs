@@ -163,7 +163,7 @@ pub(super) fn forward(
     } else {
         parts.version = Version::HTTP_11;
         if !headers.get_all(HOST).iter().eq([host]) {
-            headers.insert(HOST, HeaderValue::from_str(host).ok()?);
+            headers.insert(HOST, HeaderValue::from_bytes(host.as_bytes()).ok()?);
         }
         join_cookies(headers);
         if let Some(protocol) = upgrade {

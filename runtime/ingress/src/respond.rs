@@ -298,7 +298,7 @@ fn busy(version: http::Version) -> Response<Download> {
 }
 
 fn redirect(code: StatusCode, to: &str) -> Response<Download> {
-    let Ok(to) = HeaderValue::from_str(to) else { return status(StatusCode::BAD_GATEWAY) };
+    let Ok(to) = HeaderValue::from_bytes(to.as_bytes()) else { return status(StatusCode::BAD_GATEWAY) };
     let mut response = status(code);
     response.headers_mut().insert(LOCATION, to);
     response

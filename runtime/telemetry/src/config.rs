@@ -298,7 +298,7 @@ fn headers(setting: &Setting) -> Result<HeaderMap, ConfigError> {
     let mut headers = HeaderMap::new();
     for (name, value) in setting.pairs()? {
         let (Ok(name), Ok(mut value)) =
-            (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(&value))
+            (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes()))
         else {
             return Err(setting.invalid("a header has a character that HTTP does not allow"));
         };

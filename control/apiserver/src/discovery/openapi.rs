@@ -37,7 +37,7 @@ async fn document(call: &Call, media: &'static str, key: Key, hash: &str) -> Res
     let body = call.state.documents.body(&call.account, &call.catalog.scheme, key, hash).await?;
     let mut response = respond::bytes(StatusCode::OK, media, "").map(|_| body);
     let headers = response.headers_mut();
-    if let Ok(tag) = HeaderValue::from_str(&format!("\"{hash}\"")) {
+    if let Ok(tag) = HeaderValue::from_bytes(format!("\"{hash}\"").as_bytes()) {
         headers.insert(ETAG, tag);
     }
     headers.insert(VARY, HeaderValue::from_static("Accept"));
@@ -89,7 +89,7 @@ fn index(scheme: &Scheme, remotes: &[Arc<Remote>]) -> Response<Body> {
 
 fn redirect(path: &str, hash: &str) -> Response<Body> {
     let mut response = respond::bytes(StatusCode::MOVED_PERMANENTLY, "text/plain", Bytes::new());
-    if let Ok(location) = HeaderValue::from_str(&format!("{path}?hash={hash}")) {
+    if let Ok(location) = HeaderValue::from_bytes(format!("{path}?hash={hash}").as_bytes()) {
         response.headers_mut().insert(LOCATION, location);
     }
     response
@@ -104,7 +104,7 @@ fn is_known(call: &Call, tag: &str) -> bool {
 fn unchanged(tag: &str) -> Response<Body> {
     let mut response = Response::new(Body::from(Bytes::new()));
     *response.status_mut() = StatusCode::NOT_MODIFIED;
-    if let Ok(tag) = HeaderValue::from_str(&format!("\"{tag}\"")) {
+    if let Ok(tag) = HeaderValue::from_bytes(format!("\"{tag}\"").as_bytes()) {
         response.headers_mut().insert(ETAG, tag);
     }
     response

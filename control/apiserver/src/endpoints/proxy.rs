@@ -115,7 +115,7 @@ fn split(call: &Call) -> (&str, Option<&str>) {
 fn with_slash(call: &Call) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     let query = call.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    if let Ok(location) = HeaderValue::from_str(&format!("{}/{query}", call.uri.path())) {
+    if let Ok(location) = HeaderValue::from_bytes(format!("{}/{query}", call.uri.path()).as_bytes()) {
         *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
         response.headers_mut().insert(LOCATION, location);
     }
@@ -131,7 +131,8 @@ pub(super) fn request(call: &Call, path: &str) -> Result<Request<Body>, Status> 
     let mut headers = call.headers.clone();
     // The backend does not learn who the caller is here.
     headers.remove(AUTHORIZATION);
-    let upgrades = upgrade::wanted(&headers).and_then(|protocol| HeaderValue::from_str(protocol).ok());
+    let upgrades =
+        upgrade::wanted(&headers).and_then(|protocol| HeaderValue::from_bytes(protocol.as_bytes()).ok());
     strip(&mut headers);
     if let Some(protocol) = upgrades {
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));

@@ -99,7 +99,8 @@ async fn connect(call: &Arc<Call>, what: &str, options: &str) -> Result<Response
 }
 
 fn request(call: &Call, path: &str) -> Result<Request<Body>, Status> {
-    let wanted = upgrade::wanted(&call.headers).and_then(|protocol| HeaderValue::from_str(protocol).ok());
+    let wanted =
+        upgrade::wanted(&call.headers).and_then(|protocol| HeaderValue::from_bytes(protocol.as_bytes()).ok());
     let wanted = wanted.filter(|_| call.upgrade.is_some());
     let wanted = wanted.ok_or_else(|| Status::bad_request("Upgrade request required"))?;
     let mut request = Request::get(path).body(Body::empty()).map_err(|e| Status::internal(e.to_string()))?;

@@ -77,7 +77,7 @@ async fn measured(
             respond::status(&Status::internal("the server panicked while it served the request"))
         }
     };
-    if let Ok(id) = HeaderValue::from_str(&id) {
+    if let Ok(id) = HeaderValue::from_bytes(id.as_bytes()) {
         response.headers_mut().insert(AUDIT_ID, id);
     }
     response
@@ -219,7 +219,7 @@ async fn serve(
         class.name(response.headers_mut());
     }
     for warning in call.warnings.take() {
-        if let Ok(value) = HeaderValue::from_str(&warning_header(&warning)) {
+        if let Ok(value) = HeaderValue::from_bytes(warning_header(&warning).as_bytes()) {
             response.headers_mut().append(http::header::WARNING, value);
         }
     }

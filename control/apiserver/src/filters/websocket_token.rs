@@ -23,7 +23,9 @@ pub fn take_websocket_token(headers: &mut HeaderMap) {
     let token = token.strip_prefix(PREFIX).and_then(|token| URL_SAFE_NO_PAD.decode(token).ok());
     let bearer =
         token.and_then(|token| HeaderValue::from_bytes(&[b"Bearer ", token.as_slice()].concat()).ok());
-    let (Some(mut bearer), Ok(protocols)) = (bearer, HeaderValue::from_str(&protocols.join(", "))) else {
+    let (Some(mut bearer), Ok(protocols)) =
+        (bearer, HeaderValue::from_bytes(protocols.join(", ").as_bytes()))
+    else {
         return;
     };
     if protocols.is_empty() {

@@ -46,7 +46,7 @@ impl Class {
             ("x-kubernetes-pf-flowschema-uid", &self.schema),
             ("x-kubernetes-pf-prioritylevel-uid", &self.level),
         ] {
-            if let Ok(value) = HeaderValue::from_str(value) {
+            if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
                 headers.insert(name, value);
             }
         }

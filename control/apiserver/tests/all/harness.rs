@@ -76,7 +76,8 @@ impl Answer {
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.headers.get_all("warning").iter().map(|v| v.to_str().unwrap().to_owned()).collect()
+        let text = |value: &http::HeaderValue| String::from_utf8(value.as_bytes().to_vec()).unwrap();
+        self.headers.get_all("warning").iter().map(text).collect()
     }
 }
 

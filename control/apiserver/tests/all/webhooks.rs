@@ -129,7 +129,7 @@ async fn webhooks_change_and_refuse_objects() {
         Hook::new("127.0.0.1", |_| patch(&json!([{"op": "add", "path": "/data/added", "value": "yes"}])));
     let judges = Hook::new("127.0.0.1", |request| {
         let bad = request["object"]["data"]["bad"].is_string();
-        json!({"allowed": !bad, "status": {"message": "it is bad", "code": 403}, "warnings": ["looked at it"]})
+        json!({"allowed": !bad, "status": {"message": "it is bad", "code": 403}, "warnings": ["geprüft"]})
     });
     let (one, other) = (adds.listen().await, judges.listen().await);
     let made = configure(&cluster, MUTATING, &configuration("adds", &adds.client(&one), &json!({}))).await;
@@ -139,7 +139,7 @@ async fn webhooks_change_and_refuse_objects() {
 
     let answer = cluster.post(MAPS, &map("a", &json!({"k": "v"}))).await;
     assert_eq!(answer.expect(201)["data"], json!({"added": "yes", "k": "v"}));
-    assert_eq!(answer.warnings(), ["299 - \"looked at it\""]);
+    assert_eq!(answer.warnings(), ["299 - \"geprüft\""]);
     let refused = cluster.post(MAPS, &map("b", &json!({"bad": "x"}))).await;
     assert_eq!(
         refused.refusal(403, ""),

@@ -69,7 +69,9 @@ impl Connector {
 /// Moves the URL's host to the `Host` header, unless a signature has put it there.
 fn in_origin_form(mut request: HttpRequest) -> HttpRequest {
     let uri = std::mem::take(request.uri_mut());
-    if let Some(host) = uri.authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
+    if let Some(host) =
+        uri.authority().and_then(|host| HeaderValue::from_bytes(host.as_str().as_bytes()).ok())
+    {
         request.headers_mut().entry(HOST).or_insert(host);
     }
     *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();

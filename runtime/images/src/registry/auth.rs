@@ -151,7 +151,7 @@ pub(super) fn basic(credentials: &PullCredentials) -> Result<HeaderValue, Failur
 }
 
 pub(super) fn sensitive(text: &str) -> Result<HeaderValue, Failure> {
-    let value = HeaderValue::from_str(text);
+    let value = HeaderValue::from_bytes(text.as_bytes());
     let mut value =
         value.map_err(|_| Failure::Refused("the registry token contains invalid characters".to_owned()))?;
     value.set_sensitive(true);

@@ -233,7 +233,7 @@ impl Repository {
 
 fn content_type(media_type: &str) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    if let Ok(value) = HeaderValue::from_str(media_type) {
+    if let Ok(value) = HeaderValue::from_bytes(media_type.as_bytes()) {
         headers.insert(CONTENT_TYPE, value);
     }
     headers

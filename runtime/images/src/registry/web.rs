@@ -128,7 +128,7 @@ impl WebFile {
         let mut headers = HeaderMap::new();
         let range = format!("bytes={from}-{}", end.saturating_sub(1));
         for (name, value) in [(RANGE, Some(range.as_str())), (IF_NONE_MATCH, unless)] {
-            if let Some(value) = value.and_then(|value| HeaderValue::from_str(value).ok()) {
+            if let Some(value) = value.and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok()) {
                 headers.insert(name, value);
             }
         }

@@ -82,7 +82,7 @@ fn index() -> Response<Body> {
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
     let mut response = file(Body::from(INDEX.replace("{nonce}", &nonce)), "text/html; charset=utf-8");
-    if let Ok(policy) = HeaderValue::from_str(&policy) {
+    if let Ok(policy) = HeaderValue::from_bytes(policy.as_bytes()) {
         response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
     }
     response

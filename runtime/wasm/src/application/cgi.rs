@@ -104,7 +104,7 @@ pub(crate) fn parse_response(output: &Bytes) -> Result<(StatusCode, HeaderMap, B
         if name == "status" {
             status = Some(value.split(' ').next().and_then(|code| code.parse().ok()).ok_or_else(invalid)?);
         } else if name != CONTENT_LENGTH && name != TRANSFER_ENCODING {
-            let value = HeaderValue::try_from(value).map_err(|_| invalid())?;
+            let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
             headers.try_append(name, value).map_err(|_| ResponseError::TooManyHeaders)?;
         }
     }

@@ -120,7 +120,7 @@ impl RouteMatch {
         forged.into_iter().for_each(|name| drop(headers.remove(name)));
         for (name, value) in facts {
             if let (Ok(name), Ok(value)) =
-                (HeaderName::try_from(format!("spin-{name}")), HeaderValue::try_from(value))
+                (HeaderName::try_from(format!("spin-{name}")), HeaderValue::from_bytes(value.as_bytes()))
             {
                 // A full map of headers is refused by the guest's interface anyway.
                 let _ = headers.try_insert(name, value);

@@ -231,7 +231,7 @@ impl Target {
             RouteTarget::Wagi { component, argv } => (*component, Some(argv)),
             RouteTarget::Static { status, headers, body } => {
                 let header = |(name, value): (&String, &String)| {
-                    Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
+                    Some((HeaderName::try_from(name).ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
                 };
                 let head = StatusCode::from_u16(*status).ok().zip(headers.iter().map(header).collect());
                 let (status, headers) = head.ok_or(HandlerError::InvalidStaticResponse)?;

@@ -285,7 +285,7 @@ impl Handler {
             if request.version() >= Version::HTTP_11 {
                 return plain(StatusCode::BAD_REQUEST, "no Host header\n");
             }
-            let host = HeaderValue::from_str(self.container.net.hostname());
+            let host = HeaderValue::from_bytes(self.container.net.hostname().as_bytes());
             request
                 .headers_mut()
                 .insert(HOST, host.unwrap_or_else(|_| HeaderValue::from_static("localhost")));

@@ -257,7 +257,7 @@ async fn static_responses_need_no_component() {
         static_response = { status_code = 404, body = 'not here' }
         [[trigger.http]]
         route = '/old'
-        static_response = { status_code = 302, headers = { location = '/new' } }";
+        static_response = { status_code = 302, headers = { location = '/größe' } }";
     app.start(app.import(text)).await;
-    app.check(&[("/old", 302, "location: /new\r\n"), ("/other", 404, "not here")]).await;
+    app.check(&[("/old", 302, "location: /größe\r\n"), ("/other", 404, "not here")]).await;
 }

@@ -248,7 +248,7 @@ impl StaticResponse {
     fn target(&self) -> Option<RouteTarget> {
         let status = self.status_code.unwrap_or(200);
         let is_header = |(name, value): (&String, &String)| {
-            HeaderName::try_from(name.as_str()).is_ok() && HeaderValue::try_from(value.as_str()).is_ok()
+            HeaderName::try_from(name.as_str()).is_ok() && HeaderValue::from_bytes(value.as_bytes()).is_ok()
         };
         ((200..1000).contains(&status) && self.headers.iter().all(is_header)).then(|| RouteTarget::Static {
             status,

@@ -114,7 +114,7 @@ fn headers(get: &Get<'_>) -> HeaderMap {
     for header in get.action.http_headers.iter().flatten() {
         // The API server has validated names and values.
         let name = HeaderName::from_bytes(header.name.as_bytes());
-        if let (Ok(name), Ok(value)) = (name, HeaderValue::from_str(&header.value)) {
+        if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(header.value.as_bytes())) {
             headers.append(name, value);
         }
     }
@@ -125,7 +125,9 @@ fn headers(get: &Get<'_>) -> HeaderMap {
         };
         let version = get.context.config.version.trim_start_matches('v');
         let minor: Vec<&str> = version.split('.').take(2).collect();
-        if let Ok(user_agent) = HeaderValue::from_str(&format!("{user_agent}/{}", minor.join("."))) {
+        if let Ok(user_agent) =
+            HeaderValue::from_bytes(format!("{user_agent}/{}", minor.join(".")).as_bytes())
+        {
             headers.insert(USER_AGENT, user_agent);
         }
     }
@@ -153,7 +155,7 @@ async fn send(
     };
     let mut request = Request::get(path).body(Empty::new()).map_err(|error| failed(error.into()))?;
     *request.headers_mut() = headers.clone();
-    let default = HeaderValue::from_str(&target::authority(name, port)).ok();
+    let default = HeaderValue::from_bytes(target::authority(name, port).as_bytes()).ok();
     if let Some(host) = host.cloned().or(default) {
         request.headers_mut().insert(HOST, host);
     }
