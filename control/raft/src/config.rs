@@ -108,6 +108,8 @@ pub(crate) fn openraft(timing: Timing) -> Result<Arc<openraft::Config>, OpenErro
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX / 2,
         replication_lag_threshold: u64::MAX / 2,
+        // `pacemaker` triggers the heartbeats. Elections have a timer of their own.
+        enable_tick: false,
         enable_pre_vote: Some(true),
         // A leader sends entries while it still writes them to disk. After a restart it may lack entries
         // that followers have, and must not propose others at the same indexes of the same term.

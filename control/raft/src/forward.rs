@@ -21,11 +21,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::Timing;
 use crate::directory::Directory;
+use crate::pacemaker;
 use crate::peers::{Link, PeerError, Peers, SuspectOnDrop};
 use crate::quorum;
 use crate::reads;
 use crate::store::{Core, LocalError};
-use crate::tick;
 use crate::types::{Member, MemberId};
 use crate::wire::{Admin, ForwardRequest, ForwardResponse, Kind, MemberStatus, MembershipError, WireError};
 use contacts::LeaderContacts;
@@ -190,7 +190,7 @@ async fn deposed(core: &Core, leader: MemberId) {
 /// Whether a leader that has been silent for this long is probably down. The limit is longer than the interval between
 /// an idle leader's heartbeats, and shorter than an election timeout.
 fn is_silent(timing: Timing, silence: Option<Duration>) -> bool {
-    silence.is_some_and(|silence| silence >= tick::pace(timing, true) * 5 / 4)
+    silence.is_some_and(|silence| silence >= pacemaker::pace(timing, true) * 5 / 4)
 }
 
 /// The leader, as far as this member knows.

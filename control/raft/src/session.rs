@@ -1,11 +1,10 @@
 //! One of openraft's sessions on an append stream: appends go out as they come, without waiting
 //! for answers, which come back in order.
 //!
-//! openraft takes the answer to an append as the answer to everything it has sent up to the same entry,
-//! and concludes that the follower was reachable when the last of that was sent. Take two appends that
-//! end with the same entry (the second one only has a newer commit index): a delayed answer to the first
-//! would prove that the follower is reachable now, and the leader would read under a lease that it does
-//! not have. So an answer is held back while another append is unanswered that ends no later; and
+//! The leader's lease counts from the time at which an answered append was sent, and openraft finds that append by its last
+//! entry. Take two appends that end with the same entry (the second one only has a newer commit index): if a delayed
+//! answer to the first counted for the second, the leader would read under a lease that it does not have. Reads must not
+//! depend on which one openraft picks. So an answer is held back while another append is unanswered that ends no later; and
 //! appends are taken from openraft only while it waits for an answer, so that none counts as sent
 //! between an answer and openraft's use of it.
 

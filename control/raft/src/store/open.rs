@@ -25,12 +25,12 @@ use crate::log::{Log, no_space};
 use crate::machine::StateMachine;
 use crate::membership::{self, Changes};
 use crate::network::Network;
+use crate::pacemaker;
 use crate::peers::Peers;
 use crate::quorum::LeaderAbsence;
 use crate::reads::Reads;
 use crate::snapshot_stream::Inbox;
 use crate::sole;
-use crate::tick;
 use crate::types::{Entry, Member, MemberId, from_wal, to_wal};
 use crate::volatile_batch::VolatileTurns;
 use crate::volatile_sync;
@@ -160,7 +160,7 @@ impl RaftStore {
         self.tasks.lock().extend([
             sampan_util::spawn(follow),
             sampan_util::spawn(leadership::follow(Arc::clone(core))),
-            sampan_util::spawn(tick::follow(Arc::clone(core))),
+            sampan_util::spawn(pacemaker::run(Arc::clone(core))),
             sampan_util::spawn(keeper::purge(Arc::clone(core))),
             sampan_util::spawn(keeper::forget(Arc::clone(core))),
             sampan_util::spawn(level::run(Arc::clone(core))),

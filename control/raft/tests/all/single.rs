@@ -73,7 +73,7 @@ async fn one_that_is_alone_sleeps_while_nothing_is_asked_of_it() {
     let metrics = tokio::runtime::Handle::current().metrics();
     let before = metrics.worker_park_count(0);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    // Ticks alone would be eighty.
+    // A timer for heartbeats would wake it all the time.
     let woken = metrics.worker_park_count(0) - before;
     assert!(woken < 20, "woken {woken} times in a second");
     put(&store, "/a", "2").await;
