@@ -24,6 +24,8 @@ trap 'exit 143' TERM INT
 job() {
   echo "started: $1 ($(date +%T))"
   (
+    # The owner of the checkout is restored when all jobs have ended: one of them builds there as another user.
+    unset SAMPAN_CI_OWNER
     log=$job_logs/$BASHPID
     TIMEFORMAT='%0R %0U %0S'
     { time "${@:2}" >"$log" 2>&1; } 2>"$log.time"

@@ -17,7 +17,7 @@ const CACHE: &str = "images/compiled";
 /// A data directory with the code. It outlives the run: sampan itself decides whether that code is still valid.
 static PREPARED: LazyLock<PathBuf> = LazyLock::new(|| {
     let data_dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("shared-code");
-    // Another process that compiled the same images would replace files while this one copies them.
+    // Only one process compiles. A later one finds the code, and so replaces no file that the first is copying.
     let lock = fs::File::create(data_dir.with_extension("lock")).unwrap();
     lock.lock().unwrap();
     let images = Library::built_in().flat_map(|image| image.info.names);
