@@ -44,8 +44,8 @@ use crate::record::{ContainerRecord, Records, SandboxRecord};
 use crate::threads::GuestThreads;
 use crate::trigger::Sessions;
 
-/// The version of wasmtime; a test compares it with the lock file.
-const WASMTIME: &str = "48.0.8";
+/// The version of wasmtime, which requires exactly the same one of this crate.
+const WASMTIME: &str = wasmtime_environ::VERSION;
 
 /// The runtime's configuration.
 #[derive(Clone)]
@@ -338,7 +338,7 @@ impl Inner {
 #[async_trait]
 impl ContainerRuntime for WasmRuntime {
     fn version(&self) -> String {
-        format!("wasmtime://{}", WASMTIME)
+        format!("wasmtime://{WASMTIME}")
     }
 
     async fn run_sandbox(&self, config: SandboxConfig) -> Result<SandboxId, RuntimeError> {

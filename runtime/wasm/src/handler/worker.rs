@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
-use wasmtime::AsContextMut as _;
 use wasmtime::component::{Accessor, Func};
+use wasmtime::{AsContextMut as _, Store};
 use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::handler::{ExpirationError, Prepared, Proxy};
 
@@ -120,9 +121,8 @@ pub(super) async fn work(pool: Arc<Pool>, id: u64, first: Job) {
     let watch = WorkerStatus { outstanding: Mutex::default(), overlap: AtomicBool::new(true) };
     let mut alarm = Box::pin(tokio::time::sleep_until(first.deadline + DEADLINE_GRACE));
     {
-        let mut serving = Box::pin(store.run_concurrent(async |accessor| {
-            EventLoop::new(&pool, id, &proxy, &watch).run(accessor, first).await
-        }));
+        let event_loop = EventLoop::new(&pool, id, &proxy, &watch);
+        let mut serving = Box::pin(serve(&mut store, event_loop, first));
         // A guest that computes or blocks in a call keeps its event loop from noticing the
         // deadline: it is enforced here, outside the loop.
         let result = std::future::poll_fn(|cx| {
@@ -151,6 +151,29 @@ pub(super) async fn work(pool: Arc<Pool>, id: u64, first: Job) {
     }
     drop(store);
     drop(membership);
+}
+
+/// Runs an instance's event loop until it has no more requests, and wasmtime has done the work that they left.
+///
+/// A guest may write a response's trailers and exit before the host reads them. If the store were dropped at once, the
+/// body would count as cut off.
+async fn serve(
+    store: &mut Store<Guest>,
+    event_loop: EventLoop<'_>,
+    first: Job,
+) -> wasmtime::Result<wasmtime::Result<()>> {
+    let (finished, has_finished) = oneshot::channel();
+    let running = store.run_concurrent(async |accessor| {
+        event_loop.run(accessor, first).await?;
+        // The receiver outlives this closure.
+        let _ = finished.send(());
+        std::future::pending().await
+    });
+    tokio::select! {
+        biased;
+        result = running => result,
+        Ok(()) = has_finished => Ok(Ok(())),
+    }
 }
 
 /// The state of the event loop.
