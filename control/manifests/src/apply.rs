@@ -394,7 +394,8 @@ impl Applier {
             return Err(refusal(head.status, &object));
         }
         let warnings = head.headers.get_all(http::header::WARNING).iter();
-        let warnings = warnings.filter_map(|value| warning(value.to_str().ok()?)).collect();
+        let warnings =
+            warnings.filter_map(|value| warning(&String::from_utf8_lossy(value.as_bytes()))).collect();
         Ok(ApiResponse { object, warnings })
     }
 }

@@ -137,14 +137,19 @@ async fn data_is_kept_and_shown_until_an_annotation_asks_for_its_deletion() {
         assert_eq!(vendor.apply(&vendor.pack(version, objects), &data, &["--wait"]), None)
     };
     let map = |name: &str| object("v1", "ConfigMap", name, json!({}));
-    let set = json!({"spec": {
+    let mut set = json!({"spec": {
         "selector": {"matchLabels": {"app": "db"}},
         "template": template("db", "data", json!({"image": "sampan/hello-http"})),
         "volumeClaimTemplates": [{"metadata": {"name": "own"}, "spec": claim_spec()}],
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"},
     }});
+    set["spec"]["template"]["spec"]["schedulingGroup"] = json!({"podGroupName": "db"});
     let marked = annotated(map("marked"), json!({"kustomize.toolkit.fluxcd.io/prune": "disabled"}));
     apply("1", &[claim("data"), map("plain"), marked, object("apps/v1", "StatefulSet", "db", set)]);
+    site.until("/api/v1/events?fieldSelector=reason%3DApiWarning", &|events| {
+        events["items"].to_string().contains("spec.template.spec.schedulingGroup")
+    })
+    .await;
     let own = format!("{CORE}/persistentvolumeclaims/own-db-0");
     site.until(&own, &|claim| claim["metadata"]["ownerReferences"].is_array()).await;
 

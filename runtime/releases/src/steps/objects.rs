@@ -133,10 +133,21 @@ impl Release {
 
     /// Applies objects without recording them in the inventory, and stops at the first error.
     pub(super) async fn apply_each(&self, objects: &[Value]) -> Result<(), ReleaseError> {
+        let mut first_warning = None;
+        let mut count = 0;
         for object in self.without_source_changes(objects).await? {
             let (target, _, warnings) =
                 self.applier.apply(object).await.map_err(|error| object_error(object, error))?;
-            warnings.iter().for_each(|warning| tracing::warn!(release = self.name, "{target}: {warning}"));
+            for warning in warnings {
+                tracing::warn!(release = self.name, "{target}: {warning}");
+                first_warning.get_or_insert_with(|| format!("{target}: {warning}"));
+                count += 1;
+            }
+        }
+        // One event for each warning would displace the events that tell how the update went.
+        if let Some(first) = first_warning {
+            let message = format!("{first} (warning 1 of {count}; the server's log has all of them)");
+            self.record(PendingEvent { is_warning: true, reason: "ApiWarning", message });
         }
         Ok(())
     }
