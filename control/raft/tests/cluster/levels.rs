@@ -192,7 +192,8 @@ async fn a_machine_that_is_too_old_is_not_taken_in() {
     cluster.nodes[late].level = new();
     cluster.restart(late).await;
     cluster.store(0).add_voter(record).await.unwrap();
-    assert_eq!(cluster.store(late).level(), new());
+    // The leader has committed the change; the new member applies the log a moment later.
+    reaches(&cluster, new(), &[late]).await;
     cluster.end().await;
 }
 
