@@ -3,7 +3,8 @@
 
 - The table of crates has every crate of the workspace, and a crate depends only on crates above it.
 - A layer imports only layers above it in the table of layers, and two layers of one row do not import each other.
-- In the crates of the layers, no modules with the same parent import each other in a cycle. Unit tests do not count.
+- In the crates of the layers and in those of `ACYCLIC`, no modules with the same parent import each other in a cycle.
+  Unit tests do not count.
 """
 
 import graphlib
@@ -18,6 +19,8 @@ ROOT = Path(__file__).resolve().parents[2]
 COMMENT_OR_LITERAL = re.compile(r"""//[^\n]*|r#".*?"#|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'""", re.DOTALL)
 USE = re.compile(r"\buse ([^;]+);")
 PATH = re.compile(r"(?<![\w:])\w+(?:::\w+)+")
+# The crates outside the table of layers whose modules form no cycle.
+ACYCLIC = ["runtime/agent"]
 
 # The path of a module or an item within its crate.
 RustPath = tuple[str, ...]
@@ -125,6 +128,7 @@ def main() -> int:
     page = (ROOT / "ARCHITECTURE.md").read_text()
     order = [path for row in table(page, "## The crates") for path in row]
     problems = [*check_crates(order), *check_layers(table(page, "### The layers of the command"), order)]
+    problems += [problem for crate in ACYCLIC for problem in check_modules(crate, {})]
     for problem in problems:
         print(f"ARCHITECTURE.md: {problem}", file=sys.stderr)
     return 1 if problems else 0

@@ -33,5 +33,6 @@ pub use error::AgentError;
 pub use link::{Connected, Link, LinkConfig, LinkState, Timing};
 pub use mirror::{Mirror, MirrorConfig};
 pub use own::OwnNode;
-pub use router::{IsPod, NodeRouter};
+pub use pods::own::IsPod;
+pub use router::NodeRouter;
 pub use servers::stored_addresses;

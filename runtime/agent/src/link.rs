@@ -15,6 +15,7 @@
 
 mod dial;
 mod manager;
+mod pod_connections;
 mod reconnect;
 mod tasks;
 mod timing;
@@ -33,9 +34,9 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::manager::LinkManager;
+use self::pod_connections::PodConnections;
 pub use self::timing::Timing;
 use crate::error::AgentError;
-use crate::pods::connections::PodConnections;
 use crate::router::NodeRouter;
 use crate::servers::KnownServers;
 
@@ -120,7 +121,7 @@ impl Link {
         let (current, state) = (watch::Sender::new(None), watch::Sender::new(state));
         let lines = PodConnections::new(
             config.endpoint.clone(),
-            config.router.clone(),
+            config.router.own.clone(),
             current.subscribe(),
             state.subscribe(),
         );

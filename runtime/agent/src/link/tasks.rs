@@ -8,7 +8,7 @@ use sampan_tunnel::control::Listener;
 use sampan_util::backoff::jitter;
 use tokio::sync::mpsc;
 
-use crate::pods::connections::PodConnections;
+use super::pod_connections::PodConnections;
 use crate::pods::deliver;
 use crate::quorum_check;
 use crate::router::NodeRouter;
@@ -61,9 +61,10 @@ pub(super) async fn serve_connection(
     let listening = sampan_util::spawn(listen(id, connection.clone(), event_sender.clone()));
     let why = loop {
         match connection.accept().await {
-            Ok((purpose, stream)) => {
-                deliver::accept_stream(purpose, stream, &router, Some((&lines, &connection)))
+            Ok((Purpose::Pod, stream)) => {
+                sampan_util::spawn(lines.clone().serve(stream, connection.clone()));
             }
+            Ok((purpose, stream)) => deliver::accept_stream(purpose, stream, &router.own),
             Err(error) => break error.to_string(),
         }
     };

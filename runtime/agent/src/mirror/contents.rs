@@ -13,11 +13,12 @@ use sampan_network::overlay::POD_CIDRS;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::VIEWS;
 use super::packed::Packed;
 
 /// The prefix of ingresses' keys in a store.
 const INGRESSES: &[u8] = b"/registry/networking.k8s.io/ingresses/";
+/// What the keys of objects from views begin with.
+pub(crate) const VIEWS: &str = "/views/";
 /// What an entry takes in the file besides its key and its text, at most, in bytes.
 const OVERHEAD: usize = 64;
 /// A change that matters for a start is written after this time;

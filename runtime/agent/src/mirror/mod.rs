@@ -32,10 +32,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::AgentError;
+pub(crate) use contents::VIEWS;
 use contents::{Contents, JOB_DELAY, JobPod, Row, TokenRow};
 use seal::Seal;
 use store::CopyStore;
-pub(crate) use views::{Snapshot, VIEWS};
+pub(crate) use views::Snapshot;
 
 /// The least time between two writes of the file.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,9 +11,6 @@ use serde_json::Value;
 use super::contents::{Row, save_delay};
 use super::{Mirror, ObjectNames, namespace_and_name};
 
-/// What the keys of objects from views begin with.
-pub(crate) const VIEWS: &str = "/views/";
-
 /// An object as the mirror had it at one moment. It is decoded when it is needed.
 pub(crate) struct Snapshot(Row);
 

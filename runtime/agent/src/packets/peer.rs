@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use sampan_transport::{Endpoint, Stream};
+use sampan_transport::Stream;
 use sampan_tunnel::streams::StreamError;
 use sampan_util::backoff::Backoff;
 use tokio::sync::mpsc;
@@ -170,7 +170,7 @@ impl Peer {
 
     /// The factor for the time between probes.
     fn slowdown(&self) -> u32 {
-        let is_metered = self.packets.0.node.endpoint().is_some_and(Endpoint::is_metered);
+        let is_metered = self.packets.0.dialer.is_metered();
         if is_metered || self.links.iter().any(PeerLink::is_metered) { METERED_SLOWDOWN } else { 1 }
     }
 
@@ -230,8 +230,8 @@ impl Peer {
             let (by, packets, node) = (attempts.by, self.packets.clone(), self.node.clone());
             self.opening.push(Box::pin(async move {
                 let made = match by {
-                    LinkKind::Machine => packets.directly(&node).await,
-                    LinkKind::Servers => packets.over_servers(&node).await,
+                    LinkKind::Machine => packets.0.dialer.directly(&node).await,
+                    LinkKind::Servers => packets.0.dialer.over_servers(&node).await,
                 };
                 (by, made)
             }));

@@ -4,16 +4,15 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use sampan_apiserver::http1;
 use sampan_http::buffers::socket;
 use sampan_network::service::Protocol;
 use sampan_transport::{Connection, PeerIdentity, Purpose, Role, Stream};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::connections::PodConnections;
+use super::own::OwnPods;
 use super::{Kind, StreamError, StreamMemory, StreamRequest, datagrams};
-use crate::router::NodeRouter;
-use sampan_apiserver::http1;
 
 /// The time limit for connecting to a pod of this machine; it is exceeded only if the pod's queue is full.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +20,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Connects a stream to one of this node's pods, after a response that says so.
-pub(crate) async fn serve(stream: Stream, ask: &StreamRequest, node: &NodeRouter) {
+pub(crate) async fn serve(stream: Stream, ask: &StreamRequest, node: &OwnPods) {
     let peer = stream.connection().map(|connection| connection.peer().clone());
     let may = |ask: &StreamRequest, peer: &PeerIdentity| match ask {
         StreamRequest::Kubelet { .. } => peer.role == Role::Server,
@@ -41,7 +40,7 @@ pub(crate) async fn serve(stream: Stream, ask: &StreamRequest, node: &NodeRouter
 }
 
 /// Refuses a request from another site, unless it is for an endpoint of a shared Service. Packets are checked one by one.
-fn check_site(node: &NodeRouter, sender: &str, ask: &StreamRequest) -> Result<(), StreamError> {
+fn check_site(node: &OwnPods, sender: &str, ask: &StreamRequest) -> Result<(), StreamError> {
     let (protocol, to) = match ask {
         StreamRequest::Tcp { to, .. } | StreamRequest::TcpFrom { to, .. } => (Protocol::Tcp, *to),
         StreamRequest::Udp { to, .. } => (Protocol::Udp, *to),
@@ -53,7 +52,7 @@ fn check_site(node: &NodeRouter, sender: &str, ask: &StreamRequest) -> Result<()
     Err(StreamError::leaves_site(sender, node.node()))
 }
 
-async fn deliver(mut stream: Stream, ask: &StreamRequest, node: &NodeRouter) {
+async fn deliver(mut stream: Stream, ask: &StreamRequest, node: &OwnPods) {
     let memory = match StreamMemory::lease(ask) {
         Ok(memory) => memory,
         Err(fault) => return super::finish(stream, Err(fault)).await,
@@ -114,7 +113,7 @@ async fn copy_stream(mut stream: Stream, mut pod: TcpStream, memory: StreamMemor
     }
 }
 
-fn check(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<(), StreamError> {
+fn check(node: &OwnPods, name: &str, to: SocketAddr) -> Result<(), StreamError> {
     if name != node.node() {
         return Err(StreamError::new(Kind::NotHere, format!("this is node {:?}, not {name:?}", node.node())));
     }
@@ -124,7 +123,7 @@ fn check(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<(), StreamErro
     Ok(())
 }
 
-async fn tcp(node: &NodeRouter, ask: &StreamRequest) -> Result<TcpStream, StreamError> {
+async fn tcp(node: &OwnPods, ask: &StreamRequest) -> Result<TcpStream, StreamError> {
     let (name, to, client) = match ask {
         StreamRequest::Tcp { node, to } => (node, *to, None),
         StreamRequest::TcpFrom { node, to, from, client } => (node, *to, Some((from, *client))),
@@ -140,7 +139,7 @@ async fn tcp(node: &NodeRouter, ask: &StreamRequest) -> Result<TcpStream, Stream
 /// Connects to a pod. If the client is a pod of another node, the connection's source is the loopback address that
 /// stands for the client's address on this machine.
 async fn dial(
-    node: &NodeRouter,
+    node: &OwnPods,
     to: SocketAddr,
     client: Option<(&String, IpAddr)>,
 ) -> Result<TcpStream, StreamError> {
@@ -155,7 +154,7 @@ async fn dial(
     Ok(socket.connect(to).await?)
 }
 
-async fn udp(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<UdpSocket, StreamError> {
+async fn udp(node: &OwnPods, name: &str, to: SocketAddr) -> Result<UdpSocket, StreamError> {
     check(node, name, to)?;
     let any: SocketAddr = if to.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let socket = UdpSocket::bind(any).await?;
@@ -164,10 +163,10 @@ async fn udp(node: &NodeRouter, name: &str, to: SocketAddr) -> Result<UdpSocket,
 }
 
 /// Serves the streams that a server opens on a connection for pods, until it ends.
-pub(crate) async fn serve_line(connection: Connection, node: NodeRouter) {
+pub(crate) async fn serve_line(connection: Connection, node: OwnPods) {
     let serving = async {
         while let Ok((purpose, stream)) = connection.accept().await {
-            accept_stream(purpose, stream, &node, None);
+            accept_stream(purpose, stream, &node);
         }
     };
     tokio::select! {
@@ -176,32 +175,20 @@ pub(crate) async fn serve_line(connection: Connection, node: NodeRouter) {
     }
 }
 
-/// Serves a stream that a server opened. On the node's own connection it may also request an additional
-/// connection for pods.
-pub(crate) fn accept_stream(
-    purpose: Purpose,
-    mut stream: Stream,
-    node: &NodeRouter,
-    beside: Option<(&PodConnections, &Connection)>,
-) {
+/// Serves a stream that another machine opened, in a task of its own.
+pub(crate) fn accept_stream(purpose: Purpose, mut stream: Stream, node: &OwnPods) {
     let node = node.clone();
     match purpose {
         Purpose::Node => {
             sampan_util::spawn(http1::serve(stream, node.service()));
         }
         Purpose::Pod => {
-            let beside = beside.map(|(lines, main)| (lines.clone(), main.clone()));
             sampan_util::spawn(async move {
-                match (super::read_request(&mut stream).await, beside) {
-                    (None, _) => {}
-                    (Some(StreamRequest::MakeLine), Some((lines, main))) => {
-                        let made = lines.for_server_of(&main).await.map(drop);
-                        super::finish(stream, made).await;
-                    }
-                    (Some(ask), _) => serve(stream, &ask, &node).await,
+                if let Some(ask) = super::read_request(&mut stream).await {
+                    serve(stream, &ask, &node).await;
                 }
             });
         }
-        purpose => tracing::debug!(%purpose, "a server opened a stream of a kind that nodes do not accept"),
+        purpose => tracing::debug!(%purpose, "a machine opened a stream of a kind that nodes do not accept"),
     }
 }

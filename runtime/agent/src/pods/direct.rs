@@ -12,8 +12,8 @@ use sampan_transport::{Connection, Role, Stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::machines::Machines;
 use super::{Kind, StreamError, StreamRequest};
-use crate::packets::Packets;
 
 /// How long a stream waits for the machine before the servers are asked too.
 const HEAD_START: Duration = Duration::from_millis(500);
@@ -42,12 +42,12 @@ impl Direct {
     /// Opens a stream to `node`. `relayed` does the same by way of the servers; it is only polled if needed.
     pub(crate) async fn open(
         &self,
-        packets: &Packets,
+        machines: &Machines,
         node: &str,
         ask: &StreamRequest,
         relayed: impl Future<Output = Result<Stream, StreamError>>,
     ) -> Result<Stream, StreamError> {
-        let mut state = self.state(packets, node);
+        let mut state = self.state(machines, node);
         let mut direct = pin!(async {
             let connection = match &*state.wait_for(|state| !matches!(state, State::Connecting)).await.ok()? {
                 State::Connected(connection) => connection.clone(),
@@ -70,11 +70,11 @@ impl Direct {
         }
     }
 
-    fn state(&self, packets: &Packets, node: &str) -> watch::Receiver<State> {
+    fn state(&self, machines: &Machines, node: &str) -> watch::Receiver<State> {
         let mut links = self.0.lock();
         let link = links.entry(node.to_owned()).or_insert_with(|| {
             let (sender, state) = watch::channel(State::Connecting);
-            sampan_util::spawn(self.clone().maintain(packets.clone(), node.to_owned(), sender));
+            sampan_util::spawn(self.clone().maintain(machines.clone(), node.to_owned(), sender));
             Link { state, used: Instant::now() }
         });
         link.used = Instant::now();
@@ -82,10 +82,10 @@ impl Direct {
     }
 
     /// Keeps a connection to a node while it is used.
-    async fn maintain(self, packets: Packets, node: String, state: watch::Sender<State>) {
+    async fn maintain(self, machines: Machines, node: String, state: watch::Sender<State>) {
         let is_used = || self.0.lock().get(&node).is_some_and(|link| link.used.elapsed() < IDLE_TIMEOUT);
         while is_used() {
-            match packets.connect(&node).await {
+            match machines.connect(&node).await {
                 Ok(connection) => {
                     state.send_replace(State::Connected(connection.clone()));
                     let stays_open = connection.peer().role == Role::Server;

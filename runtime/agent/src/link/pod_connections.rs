@@ -9,17 +9,17 @@ use async_trait::async_trait;
 use sampan_transport::{Connection, Endpoint, KeyId, Role, Stream, Target};
 use tokio::sync::{Mutex, watch};
 
-use super::{Kind, PodRoute, StreamError, StreamRequest, deliver};
-use crate::link::LinkState;
-use crate::router::NodeRouter;
+use super::LinkState;
+use crate::pods::own::OwnPods;
+use crate::pods::{self, Kind, PodRoute, StreamError, StreamRequest, deliver};
 
 /// See the module's description. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct PodConnections(Arc<Shared>);
+pub(super) struct PodConnections(Arc<Shared>);
 
 struct Shared {
     endpoint: Endpoint,
-    node: NodeRouter,
+    node: OwnPods,
     /// The node's current connection, and its servers' addresses.
     current: watch::Receiver<Option<Connection>>,
     state: watch::Receiver<LinkState>,
@@ -34,9 +34,9 @@ impl std::fmt::Debug for PodConnections {
 }
 
 impl PodConnections {
-    pub(crate) fn new(
+    pub(super) fn new(
         endpoint: Endpoint,
-        node: NodeRouter,
+        node: OwnPods,
         current: watch::Receiver<Option<Connection>>,
         state: watch::Receiver<LinkState>,
     ) -> Self {
@@ -44,13 +44,26 @@ impl PodConnections {
     }
 
     /// The route to other nodes' pods, as long as these connections exist.
-    pub(crate) fn route(&self) -> Weak<dyn PodRoute> {
+    pub(super) fn route(&self) -> Weak<dyn PodRoute> {
         let shared: Weak<Shared> = Arc::downgrade(&self.0);
         shared
     }
 
+    /// Serves a stream for pods that the server opened on `main`, the node's own connection. There the server may also
+    /// request an additional connection.
+    pub(super) async fn serve(self, mut stream: Stream, main: Connection) {
+        match pods::read_request(&mut stream).await {
+            None => {}
+            Some(StreamRequest::MakeLine) => {
+                let made = self.for_server_of(&main).await.map(drop);
+                pods::finish(stream, made).await;
+            }
+            Some(ask) => deliver::serve(stream, &ask, &self.0.node).await,
+        }
+    }
+
     /// The connection for pods to the server of `main`.
-    pub(crate) async fn for_server_of(&self, main: &Connection) -> Result<Connection, StreamError> {
+    async fn for_server_of(&self, main: &Connection) -> Result<Connection, StreamError> {
         // A second connection would cost a handshake and keep-alives.
         if main.is_metered() {
             return Ok(main.clone());
@@ -62,7 +75,7 @@ impl PodConnections {
             return Ok(line.clone());
         }
         // A server of an older release would treat the new connection as the node's main one.
-        super::ask(main, &StreamRequest::Known).await?;
+        pods::ask(main, &StreamRequest::Known).await?;
         let line = self.0.endpoint.connect(&self.target(main)).await.map_err(|error| {
             StreamError::new(
                 Kind::Unreachable,
@@ -70,7 +83,7 @@ impl PodConnections {
             )
         })?;
         line.carry_many();
-        super::ask(&line, &StreamRequest::Line).await?;
+        pods::ask(&line, &StreamRequest::Line).await?;
         sampan_util::spawn(deliver::serve_line(line.clone(), self.0.node.clone()));
         made.insert(key, line.clone());
         Ok(line)
@@ -97,6 +110,6 @@ impl PodRoute for Shared {
         let main = self.current.borrow().clone();
         let main = main.ok_or_else(|| StreamError::new(Kind::Unreachable, "no server can be reached"))?;
         let line = PodConnections(self).for_server_of(&main).await?;
-        super::ask(&line, ask).await
+        pods::ask(&line, ask).await
     }
 }
