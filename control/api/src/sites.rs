@@ -16,6 +16,8 @@ pub const NAMESPACE_PREFIX: &str = "site-";
 pub const VARIABLES: &str = "site";
 /// The annotation of a site's own namespace that holds all its updates, with any value but `false`.
 pub const HOLD: &str = "sampan.dev/hold-updates";
+/// The annotation of a site's namespace with the time at which its nodes were admitted again after a restore.
+pub const CAUGHT_UP: &str = "sampan.dev/caught-up-at";
 /// What precedes a Release's name in the annotation of that namespace that pins the site to a version.
 pub const PIN_PREFIX: &str = "pin.sampan.dev/";
 

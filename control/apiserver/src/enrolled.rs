@@ -16,7 +16,9 @@ pub const NODE_PARTS: &str = "/sampan/node-indexes/";
 /// The key of the cluster's address ranges, among them `cluster-cidr` and `node-cidr-mask-size`.
 pub const CLUSTER_FACTS: &str = "/sampan/cluster-facts";
 /// The prefix of the records with the `key` that owns a node's name.
-const OWNERS: &str = "/sampan/identities/node/";
+pub(crate) const OWNERS: &str = "/sampan/identities/node/";
+/// The annotation of a Node with the key of the machine whose labels were applied: a Node may outlive its machine.
+pub const LABELS_APPLIED: &str = "sampan.dev/token-labels-applied";
 
 /// A machine's key and labels.
 #[derive(Deserialize, Serialize)]
@@ -38,11 +40,16 @@ async fn read(storage: &dyn Storage, key: String) -> Result<Option<Record>, Stat
     record.map_err(|error| Status::internal(format!("failed to read the node's assigned labels: {error}")))
 }
 
+/// The key that owns a node's name, as a record without labels.
+pub(crate) async fn owner(storage: &dyn Storage, node: &str) -> Result<Option<Record>, Status> {
+    read(storage, format!("{OWNERS}{node}")).await
+}
+
 /// The record of the machine that owns a node's name, if it has one.
 pub(crate) async fn assigned(storage: &dyn Storage, node: &str) -> Result<Option<Record>, Status> {
     let Some(assigned) = read(storage, format!("{ASSIGNED_LABELS}{node}")).await? else { return Ok(None) };
     // An older server may have given the name to another machine, and left the record.
-    let owner = read(storage, format!("{OWNERS}{node}")).await?;
+    let owner = owner(storage, node).await?;
     Ok(owner.is_some_and(|owner| owner.key == assigned.key).then_some(assigned))
 }
 
@@ -52,7 +59,7 @@ pub(crate) async fn record_site(storage: &dyn Storage, node: &str, site: Option<
     if assigned.as_ref().and_then(Record::site) == site {
         return Ok(());
     }
-    let owner = read(storage, format!("{OWNERS}{node}")).await?;
+    let owner = owner(storage, node).await?;
     let Some(mut record) = assigned.or(owner) else { return Ok(()) };
     match site {
         Some(site) => record.labels.insert(sites::LABEL.to_owned(), site.to_owned()),

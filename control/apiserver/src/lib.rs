@@ -17,6 +17,7 @@ mod call;
 mod catalog;
 mod conversion;
 mod definitions;
+mod delegations;
 mod discovery;
 mod encryption;
 mod endpoints;
@@ -38,6 +39,7 @@ mod request;
 mod respond;
 mod scale;
 mod server;
+mod site_recovery;
 mod site_traffic;
 mod state;
 pub mod stored;
@@ -47,17 +49,20 @@ mod warnings;
 mod webhook;
 
 pub use admission::IsWasm;
+pub use audit::ON_THE_SPOT;
 pub use auth::{
-    Attributes, Authorizer, BuiltInAuthorizer, Decision, KEY_EXTRA, Revocations, UserInfo, revoked,
+    Attributes, Authorizer, BuiltInAuthorizer, Decision, KEY_EXTRA, Revocations, SITE_VERSIONS_PATH,
+    UserInfo, revoked,
 };
 pub use body::Body;
 pub use encryption::{EncryptionError, EncryptionSettings};
-pub use enrolled::{ASSIGNED_LABELS, CLUSTER_FACTS, NODE_PARTS};
+pub use enrolled::{ASSIGNED_LABELS, CLUSTER_FACTS, LABELS_APPLIED, NODE_PARTS};
 pub use filters::take_websocket_token;
-pub use nodes::{NodeConnector, NodeError};
+pub use nodes::{NodeConnector, NodeError, PodDeleter, PodDeletion};
 pub use oidc::OidcSettings;
 pub use server::{
     ApiServer, Config, DEFAULT_ISSUER, Handover, LocalService, Mode, ServerError, certificate_user,
 };
+pub use site_recovery::{CERTIFIED_SITES, SiteRecord};
 pub use site_traffic::{Boundary, PodPort, SiteTraffic};
 pub use state::{PageData, Pages, RenderMetrics};

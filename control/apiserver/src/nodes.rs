@@ -2,6 +2,8 @@
 
 use async_trait::async_trait;
 use http::{Request, Response};
+use sampan_api::status::Status;
+use serde_json::Value;
 
 use crate::body::Body;
 
@@ -28,4 +30,26 @@ pub enum NodeError {
 pub trait NodeConnector: Send + Sync + 'static {
     /// Sends a request to a node; the answer's body may stream.
     async fn request(&self, node: &str, request: Request<Body>) -> Result<Response<Body>, NodeError>;
+}
+
+/// A request to delete a pod.
+#[derive(Clone, Copy, Debug)]
+pub struct PodDeletion<'a> {
+    /// The pod's namespace.
+    pub namespace: &'a str,
+    /// Its name.
+    pub name: &'a str,
+    /// The UID that it must have.
+    pub uid: Option<&'a str>,
+    /// The requested grace period, in seconds.
+    pub grace_seconds: Option<i64>,
+    /// Whether the request is only checked.
+    pub is_dry_run: bool,
+}
+
+/// Deletes pods in place of the registry, for a server over a node's copy of its objects.
+#[async_trait]
+pub trait PodDeleter: Send + Sync + 'static {
+    /// Returns the pod as it is afterwards.
+    async fn delete(&self, deletion: PodDeletion<'_>) -> Result<Value, Status>;
 }

@@ -23,7 +23,7 @@ use crate::encryption::EncryptedStorage;
 use crate::flow::Flows;
 use crate::memory::Memory;
 use crate::metrics::RequestMetrics;
-use crate::nodes::NodeConnector;
+use crate::nodes::{NodeConnector, PodDeleter};
 use crate::objects::ObjectReader;
 use crate::oidc::{IdTokenError, Oidc};
 use crate::openapi::Documents;
@@ -81,6 +81,8 @@ pub(crate) struct ServerState {
     pub(crate) oidc: Option<Oidc>,
     pub(crate) audit: Option<AuditLog>,
     pub(crate) nodes: Option<Arc<dyn NodeConnector>>,
+    /// Present in a server over a node's copy.
+    pub(crate) pod_deleter: Option<Arc<dyn PodDeleter>>,
     /// The recent resource usage of metered nodes.
     pub(crate) summaries: SummaryCache,
     pub(crate) documents: Documents,

@@ -83,7 +83,7 @@ pub struct Informer<K> {
     cache: Arc<RwLock<Cache>>,
     synced: watch::Sender<bool>,
     handlers: Vec<Handler<K>>,
-    trim: Option<Trim<K>>,
+    trim: Vec<Trim<K>>,
 }
 
 impl<K> Debug for Informer<K> {
@@ -104,15 +104,20 @@ where
             cache: Arc::default(),
             synced: watch::Sender::new(false),
             handlers: Vec::new(),
-            trim: None,
+            trim: Vec::new(),
         }
     }
 
     /// Drops what no reader needs before an object enters the cache.
     #[must_use]
     pub fn trim(mut self, trim: impl Fn(&mut K) + Send + Sync + 'static) -> Self {
-        self.trim = Some(Box::new(trim));
+        self.add_trim(trim);
         self
+    }
+
+    /// The same for a shared informer. It applies after the earlier ones.
+    pub fn add_trim(&mut self, trim: impl Fn(&mut K) + Send + Sync + 'static) {
+        self.trim.push(Box::new(trim));
     }
 
     /// Adds a query parameter to the informer's requests.

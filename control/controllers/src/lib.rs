@@ -26,6 +26,7 @@ pub mod namespace;
 pub mod node_lifecycle;
 mod ownership;
 mod pages;
+mod placement;
 mod pod_control;
 pub mod pod_gc;
 mod pods;
@@ -39,6 +40,7 @@ mod share;
 mod site_rules;
 mod site_view;
 mod slow_start;
+pub mod stand_in;
 mod stateful_set;
 mod volumes;
 
@@ -120,6 +122,7 @@ pub fn run(
 ) -> impl Future<Output = ()> + Send + 'static + use<> {
     // Boxed, so that tokio's code for a task is compiled once for all controllers.
     let mut tasks = JoinSet::new();
+    let stand_ins = stand_in::StandIns::new(informers);
     tasks.spawn(namespace::run(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(service_account::run(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(
@@ -135,13 +138,24 @@ pub fn run(
     tasks.spawn(site_rules::namespaces::run(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(site_rules::evictions::run(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(pod_gc::run(client.clone(), informers, shutdown.clone()).boxed());
-    tasks.spawn(replicas::run::<ReplicaSet>(client.clone(), informers, shutdown.clone()).boxed());
-    tasks.spawn(replicas::run::<ReplicationController>(client.clone(), informers, shutdown.clone()).boxed());
-    tasks.spawn(deployment::run(client.clone(), informers, shutdown.clone()).boxed());
-    tasks.spawn(daemon_set::run(client.clone(), informers, shutdown.clone()).boxed());
-    tasks.spawn(stateful_set::run(client.clone(), informers, shutdown.clone()).boxed());
-    tasks.spawn(job::run(client.clone(), informers, shutdown.clone()).boxed());
-    tasks.spawn(cron_job::run(client.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(
+        replicas::run::<ReplicaSet>(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed(),
+    );
+    tasks.spawn(
+        replicas::run::<ReplicationController>(
+            client.clone(),
+            stand_ins.clone(),
+            informers,
+            shutdown.clone(),
+        )
+        .boxed(),
+    );
+    tasks.spawn(deployment::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(daemon_set::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(stateful_set::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(job::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(cron_job::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(stand_in::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(volumes::run(client.clone(), informers, shutdown.clone()).boxed());
     let recount = resource_quota::Recount::new(informers);
     tasks.spawn(resource_quota::run(client.clone(), recount.clone(), informers, shutdown.clone()).boxed());

@@ -58,6 +58,7 @@ mod testing;
 mod trust_bundle;
 pub mod validation;
 mod webhook_configuration;
+pub mod window;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::PkiError;
+use crate::{CertifiedSite, PkiError};
 
 /// The beginning of the names of the CAs that this program creates.
 const OWN_PREFIX: &str = "sampan-";
@@ -85,6 +85,8 @@ pub enum Subject<'a> {
         user: &'a str,
         /// Organization.
         group: &'a str,
+        /// Organizational unit.
+        site: Option<&'a CertifiedSite>,
     },
 }
 
@@ -233,11 +235,14 @@ fn leaf_params(subject: &Subject<'_>, validity: Validity) -> Result<CertificateP
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
             params.distinguished_name.push(DnType::CommonName, *user);
         }
-        Subject::Machine { user, group } => {
+        Subject::Machine { user, group, site } => {
             params.extended_key_usages =
                 vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
             params.distinguished_name.push(DnType::CommonName, *user);
             params.distinguished_name.push(DnType::OrganizationName, *group);
+            if let Some(site) = site {
+                params.distinguished_name.push(DnType::OrganizationalUnitName, site.to_string());
+            }
         }
     }
     Ok(params)

@@ -24,7 +24,8 @@ use crate::stored::{
 };
 use crate::verifier::LiveVerifier;
 use crate::{
-    Authorities, Identity, Ledger, MachineRole, PkiError, ServingNames, Subject, Time, kubeconfig, roots,
+    Authorities, CertifiedSite, Identity, Ledger, MachineRole, PkiError, ServingNames, Subject, Time,
+    kubeconfig, roots,
 };
 pub use renewal::CertificateLifetime;
 
@@ -163,9 +164,20 @@ impl Pki {
     ///
     /// Errors: the request does not parse, or its signature is not by its key.
     pub fn issue_machine(&self, role: MachineRole, name: &str, request: &str) -> Result<String, PkiError> {
+        self.issue_machine_at(role, name, None, request)
+    }
+
+    /// The same for a machine that may be at a site.
+    pub fn issue_machine_at(
+        &self,
+        role: MachineRole,
+        name: &str,
+        site: Option<&CertifiedSite>,
+        request: &str,
+    ) -> Result<String, PkiError> {
         let bad = |source| PkiError::Certificate { what: "the certificate request".to_owned(), source };
         let request = rcgen::CertificateSigningRequestParams::from_pem(request).map_err(bad)?;
-        let subject = Subject::Machine { user: &role.user(name), group: role.group() };
+        let subject = Subject::Machine { user: &role.user(name), group: role.group(), site };
         let validity = Validity::since_long_ago(self.now(), self.life.0);
         self.client_authority().certify(&subject, &request.public_key, validity)
     }

@@ -126,7 +126,8 @@ fn machine(certificate: &X509Certificate<'_>) -> Result<PeerIdentity, Certificat
             return Err(no());
         }
         let key = KeyId::of_spki(certificate.public_key().raw);
-        return Ok(PeerIdentity { name: name.to_owned(), role, key });
+        let unit = subject.iter_organizational_unit().next().and_then(|unit| unit.as_str().ok());
+        return Ok(PeerIdentity { name: name.to_owned(), role, key, unit: unit.map(str::to_owned) });
     }
     Err(no())
 }

@@ -407,7 +407,7 @@ mod tests {
             mux::start(io, side, "127.0.0.1:1".parse().unwrap(), settings.clone(), &TaskTracker::new())
         };
         let (opener, acceptor) = (begin(a, Side::Dialler), begin(b, Side::Acceptor));
-        let peer = PeerIdentity { name: "a".to_owned(), role: Role::Node, key: KeyId([1; 32]) };
+        let peer = PeerIdentity { name: "a".to_owned(), role: Role::Node, key: KeyId([1; 32]), unit: None };
         let accepting = Connection::new(
             Link::Tcp(acceptor),
             Role::Server,

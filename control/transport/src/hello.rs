@@ -265,7 +265,8 @@ mod tests {
     }
 
     fn peer(not_after: u64) -> Checked {
-        let identity = PeerIdentity { name: "a".to_owned(), role: Role::Server, key: KeyId([1; 32]) };
+        let identity =
+            PeerIdentity { name: "a".to_owned(), role: Role::Server, key: KeyId([1; 32]), unit: None };
         Checked { identity, not_after: at(not_after) }
     }
 

@@ -122,6 +122,8 @@ pub struct PeerIdentity {
     pub role: Role,
     /// Its key, by which it is known.
     pub key: KeyId,
+    /// The organizational unit in its certificate, in which servers state a node's site.
+    pub unit: Option<String>,
 }
 
 impl fmt::Display for PeerIdentity {

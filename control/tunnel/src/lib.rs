@@ -226,6 +226,12 @@ impl TunnelServer {
             tracing::warn!(node = peer.name, why, "a node's connection is refused");
             return connection.close(why);
         };
+        if let Some(unit) = &peer.unit
+            && let Err(status) = api.recover_site(&peer.name, &peer.key.to_string(), unit).await
+        {
+            tracing::warn!(node = peer.name, why = status.message, "a node's connection is refused");
+            return connection.close(&status.message);
+        }
         let service = api.service(UserInfo::node(&peer.name));
         let id = self.register(&connection);
         let serving = async {

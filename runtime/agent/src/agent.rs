@@ -19,10 +19,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::AgentError;
 use crate::link::{Link, LinkConfig, LinkState, Timing};
-use crate::local_api::LocalApi;
+use crate::local_api::{LocalApi, Served};
 use crate::mirror::{Mirror, MirrorConfig};
 use crate::offline::NodeApi;
 use crate::router::NodeRouter;
+use crate::stand_in::StandIn;
 
 /// The configuration of an agent.
 pub struct AgentConfig {
@@ -34,7 +35,7 @@ pub struct AgentConfig {
     pub endpoint: Endpoint,
     /// The first servers to try, `host:port`. May be empty if an earlier run has stored a list.
     pub servers: Vec<String>,
-    /// The loopback port of the read-only API for local clients (0: any); `None`: there is no such API.
+    /// The loopback port of the API for local clients (0: any); `None`: there is no such API.
     pub local_port: Option<u16>,
     /// How long to wait for the first connection before pods are started from the mirror.
     pub first_wait: Duration,
@@ -81,6 +82,7 @@ impl AgentConfig {
 pub struct Agent {
     link: Link,
     api: NodeApi,
+    stand_in: StandIn,
     mirror: Arc<Mirror>,
     router: NodeRouter,
     local: Option<LocalApi>,
@@ -114,36 +116,36 @@ impl Agent {
             node: config.node_name,
             limit: config.mirror_limit,
         })?;
-        let local = match config.local_port {
-            Some(port) => Some(
-                LocalApi::start(mirror.clone(), router.clone(), &directory, port, shutdown.clone()).await?,
-            ),
-            None => None,
-        };
         let clock = SkewOf(Arc::clone(config.endpoint.clock()));
         let link = LinkConfig {
             endpoint: config.endpoint,
             seeds: config.servers,
-            directory,
+            directory: directory.clone(),
             router: router.clone(),
             timing: config.timing,
         };
-        let (link, keeper) = match Link::resume(link, config.retries, config.first_pause, shutdown.clone()) {
-            Ok(started) => started,
-            Err(error) => {
-                // Stops the tasks of the failed start.
-                shutdown.cancel();
-                return Err(error);
-            }
-        };
+        // It stops the tasks of a start that fails.
+        let stop_on_failure = shutdown.clone().drop_guard();
+        let (link, keeper) = Link::resume(link, config.retries, config.first_pause, shutdown.clone())?;
         let api = NodeApi::new(&link, Arc::clone(&mirror), config.first_wait);
+        let stand_in = StandIn::new(api.clone(), Arc::clone(&mirror));
+        let served =
+            Served { mirror: Arc::clone(&mirror), stand_in: stand_in.clone(), router: router.clone() };
+        let local = match config.local_port {
+            Some(port) => Some(LocalApi::start(served, &directory, port, shutdown.clone()).await?),
+            None => None,
+        };
+        stop_on_failure.disarm();
         let companions = companions(api.client(), Arc::clone(&mirror), link.state());
         let tasks = vec![
             keeper,
             sampan_util::spawn(Arc::clone(&mirror).run(shutdown.clone())),
             sampan_util::spawn(drop_output(shutdown.clone().run_until_cancelled_owned(companions))),
+            sampan_util::spawn(drop_output(
+                shutdown.clone().run_until_cancelled_owned(stand_in.clone().run()),
+            )),
         ];
-        Ok(Self { link, api, mirror, router, local, clock, tasks, shutdown })
+        Ok(Self { link, api, stand_in, mirror, router, local, clock, tasks, shutdown })
     }
 
     /// The API client for the node's kubelet.
@@ -172,12 +174,37 @@ impl Agent {
         self.link.state()
     }
 
+    /// The stand-in for the controllers.
+    pub fn stand_in(&self) -> &StandIn {
+        &self.stand_in
+    }
+
+    /// Keeps `site` equal to the site of the node's Node, until the future is dropped.
+    pub fn follow_site(
+        &self,
+        site: watch::Sender<Option<String>>,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        let (mirror, stand_in) = (Arc::clone(&self.mirror), self.stand_in.clone());
+        async move {
+            let mut changes = mirror.changes();
+            loop {
+                if let Some(node) = stand_in.node() {
+                    let labelled = sampan_api::sites::site_of(node.metadata.labels.as_ref());
+                    if site.borrow().as_deref() != labelled {
+                        site.send_replace(labelled.map(str::to_owned));
+                    }
+                }
+                changes.changed().await.ok();
+            }
+        }
+    }
+
     /// The mirror.
     pub fn mirror(&self) -> &Arc<Mirror> {
         &self.mirror
     }
 
-    /// The address and kubeconfig of the read-only API for local clients, if it is configured.
+    /// The address and kubeconfig of the API for local clients, if it is configured.
     pub fn local_api(&self) -> Option<(SocketAddr, &std::path::Path)> {
         self.local.as_ref().map(|local| (local.address, local.kubeconfig.as_path()))
     }

@@ -98,6 +98,13 @@ impl ApiOverStreams {
         self.link.connection().is_some_and(|connection| connection.protocol() >= compressed::SINCE_PROTOCOL)
     }
 
+    /// Asks whether the server has a quorum, on a stream of its own, where no large response is in the way.
+    pub(crate) async fn probe(&self) -> Option<http::StatusCode> {
+        let stream = self.link.connection()?.open(Purpose::Api).await.ok()?;
+        let request = Request::get(crate::quorum_check::QUORUM_PATH).body(Body::empty()).ok()?;
+        Some(http1::send(stream, request).await.ok()?.status())
+    }
+
     /// The compressed stream of a connection; the first request opens it.
     async fn shared_stream(&self, connection: &Connection) -> Result<SharedStream, ApiError> {
         let mut shared = self.shared.lock().await;

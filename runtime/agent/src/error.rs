@@ -17,8 +17,8 @@ pub enum AgentError {
     /// The system provides no random numbers.
     #[error("failed to read random bytes")]
     Random(#[source] getrandom::Error),
-    /// The read-only API for local clients cannot start.
-    #[error("failed to start the read-only API for local clients")]
+    /// The API for local clients cannot start.
+    #[error("failed to start the API for local clients")]
     LocalApi(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The port for local clients cannot be opened.
     #[error(
@@ -34,3 +34,6 @@ pub enum AgentError {
     #[error("no server is known: name one with --server")]
     NoServers,
 }
+
+/// Why the local API refuses an action that it could not report.
+pub(crate) const TOO_MANY_ACTIONS: &str = "the node holds 1000 actions that have not reached the audit log, and takes no more until it has a server";

@@ -1,5 +1,5 @@
-//! The read-only API for clients on the node's machine: an API server over the mirror, on a
-//! loopback port, with a kubeconfig in the node's directory.
+//! The API for root on the node's machine: an API server over the mirror, on a loopback port, with a kubeconfig in the
+//! node's directory. Besides reads it allows what a technician needs: to enter a pod, and to delete it.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -15,22 +15,43 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::AgentError;
+use crate::error::{AgentError, TOO_MANY_ACTIONS};
 use crate::mirror::Mirror;
 use crate::router::NodeRouter;
+use crate::stand_in::{Action, StandIn};
 
 /// The message for refused writes.
-const READ_ONLY: &str = "the node's local API is read-only; make changes at a server of the cluster";
+const READ_ONLY: &str = "the node's local API is read-only, except that it deletes single pods; make changes at a server of the cluster";
+/// The subresources of pods that clients connect to, with the verb that each such request is authorised for once.
+const CONNECTIONS: [(&str, &str); 5] =
+    [("log", "get"), ("proxy", "get"), ("exec", "create"), ("attach", "create"), ("portforward", "create")];
 
-/// Allows authenticated users to read, and no user to write.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ReadOnly;
+/// What the API serves.
+pub(crate) struct Served {
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) stand_in: StandIn,
+    pub(crate) router: NodeRouter,
+}
+
+/// Allows authenticated users to read and to act on single pods, and records these actions.
+struct OnTheSpot(StandIn);
 
 #[async_trait]
-impl Authorizer for ReadOnly {
+impl Authorizer for OnTheSpot {
     async fn authorize(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Decision {
         let known = user.in_group("system:authenticated");
         let allowed = match attributes {
+            Attributes::Resource {
+                verb, group: "", resource: "pods", subresource, namespace, name, ..
+            } if known && CONNECTIONS.contains(&(subresource, verb)) => {
+                if !self.0.record_action(namespace, name, Action::Connect(subresource)).await {
+                    return Decision::Deny(TOO_MANY_ACTIONS.to_owned());
+                }
+                true
+            }
+            Attributes::Resource { verb: "delete", group: "", resource: "pods", subresource: "", .. } => {
+                known
+            }
             Attributes::Resource { verb: "get" | "list" | "watch", .. } => known,
             // Reviews of the user's own identity and permissions are creations that change nothing.
             Attributes::Resource { verb: "create", group, .. } => {
@@ -52,7 +73,10 @@ impl Authorizer for ReadOnly {
             return (Vec::new(), Vec::new());
         }
         let read = json!({"verbs": ["get", "list", "watch"], "apiGroups": ["*"], "resources": ["*"]});
-        (vec![read], vec![json!({"verbs": ["get"], "nonResourceURLs": ["*"]})])
+        let delete = json!({"verbs": ["delete"], "apiGroups": [""], "resources": ["pods"]});
+        let subresources = ["pods/exec", "pods/attach", "pods/portforward"];
+        let connect = json!({"verbs": ["create"], "apiGroups": [""], "resources": subresources});
+        (vec![read, delete, connect], vec![json!({"verbs": ["get"], "nonResourceURLs": ["*"]})])
     }
 }
 
@@ -72,9 +96,8 @@ impl LocalApi {
     ///
     /// # Errors
     /// When the port is in use, or the directory cannot be used.
-    pub async fn start(
-        mirror: Arc<Mirror>,
-        router: NodeRouter,
+    pub(crate) async fn start(
+        served: Served,
         directory: &Path,
         port: u16,
         shutdown: CancellationToken,
@@ -96,7 +119,7 @@ impl LocalApi {
             written => written.map_err(|source| AgentError::File { path: kubeconfig.clone(), source })?,
         }
         let server = sampan_util::spawn(async move {
-            if let Err(error) = serve(listener, &mirror, router, pki, shutdown).await {
+            if let Err(error) = serve(listener, served, pki, shutdown).await {
                 tracing::error!(error = &*error as &dyn std::error::Error, "the node's local API failed");
             }
         });
@@ -114,8 +137,7 @@ impl LocalApi {
 /// never need.
 async fn serve(
     listener: TcpListener,
-    mirror: &Mirror,
-    router: NodeRouter,
+    Served { mirror, stand_in, router }: Served,
     pki: Arc<Pki>,
     shutdown: CancellationToken,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
@@ -126,38 +148,10 @@ async fn serve(
     }
     pki.renew_due(pki.now())?;
     let mut config = Config::new(mirror.storage(), pki, listener.get_ref().local_addr()?.to_string());
-    config.authorizer = Arc::new(ReadOnly);
+    config.authorizer = Arc::new(OnTheSpot(stand_in.clone()));
+    config.pod_deleter = Some(Arc::new(stand_in));
     config.nodes = Some(Arc::new(router));
     config.mode = Mode::ReadOnlyCopy;
     let server = ApiServer::new(config).await?;
     Ok(server.serve(TcpListener::from_std(listener.into_inner())?, shutdown).await?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn reading_is_allowed_and_writing_is_refused_with_the_reason() {
-        let root = UserInfo::admin("root");
-        let ask = |verb, subresource| Attributes::Resource {
-            verb,
-            group: "",
-            resource: "pods",
-            subresource,
-            namespace: "ns",
-            name: "p",
-            fields: "",
-        };
-        for (verb, subresource) in [("get", ""), ("list", ""), ("watch", ""), ("get", "log")] {
-            let decision = ReadOnly.authorize(&root, &ask(verb, subresource)).await;
-            assert!(matches!(decision, Decision::Allow(_)), "{verb} {subresource}");
-        }
-        for verb in ["create", "update", "patch", "delete", "deletecollection"] {
-            let decision = ReadOnly.authorize(&root, &ask(verb, "")).await;
-            assert_eq!(decision, Decision::Deny(READ_ONLY.to_owned()), "{verb}");
-        }
-        let anonymous = ReadOnly.authorize(&UserInfo::anonymous(), &ask("get", "")).await;
-        assert_eq!(anonymous, Decision::NoOpinion);
-    }
 }

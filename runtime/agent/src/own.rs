@@ -19,8 +19,9 @@ use crate::agent::{companions, drop_output};
 use crate::error::AgentError;
 use crate::link::{Connected, LinkState};
 use crate::mirror::{Mirror, MirrorConfig};
-use crate::offline::{NodeApi, Remote};
+use crate::offline::{NodeApi, OwnServer};
 use crate::quorum_check;
+use crate::stand_in::StandIn;
 use sampan_util::backoff::Backoff;
 
 /// The first pause after the server was found to have no quorum;
@@ -33,6 +34,7 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct OwnNode {
     api: NodeApi,
+    stand_in: StandIn,
     mirror: Arc<Mirror>,
     service: Service,
     tasks: Vec<JoinHandle<()>>,
@@ -74,17 +76,26 @@ impl OwnNode {
             doubt: Arc::default(),
         };
         let link = (service.state.subscribe(), Arc::clone(&service.doubt));
-        let api = NodeApi::over(Remote::Own(Arc::clone(&service.api)), link, Arc::clone(&mirror), first_wait);
+        let api = NodeApi::over(
+            Box::new(OwnServer(Arc::clone(&service.api))),
+            link,
+            Arc::clone(&mirror),
+            first_wait,
+        );
         let shutdown = CancellationToken::new();
         let companions = companions(api.client(), Arc::clone(&mirror), service.state.subscribe());
+        let stand_in = StandIn::new(api.clone(), Arc::clone(&mirror));
         let tasks = vec![
+            sampan_util::spawn(drop_output(
+                shutdown.clone().run_until_cancelled_owned(stand_in.clone().run()),
+            )),
             sampan_util::spawn(drop_output(
                 shutdown.clone().run_until_cancelled_owned(service.clone().monitor_quorum()),
             )),
             sampan_util::spawn(Arc::clone(&mirror).run(shutdown.clone())),
             sampan_util::spawn(drop_output(shutdown.clone().run_until_cancelled_owned(companions))),
         ];
-        Ok(Self { api, mirror, service, tasks, shutdown })
+        Ok(Self { api, stand_in, mirror, service, tasks, shutdown })
     }
 
     /// The server's API is ready, and the server has a quorum. A second API is ignored.
@@ -107,6 +118,11 @@ impl OwnNode {
     /// Whether the server has a quorum: for the kubelet's configuration.
     pub fn api_link(&self) -> watch::Receiver<ApiLink> {
         self.api.link()
+    }
+
+    /// The stand-in for the controllers.
+    pub fn stand_in(&self) -> &StandIn {
+        &self.stand_in
     }
 
     /// Writes the mirror. The kubelet must be stopped first.

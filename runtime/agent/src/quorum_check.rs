@@ -10,7 +10,7 @@ use sampan_transport::{Connection, Purpose, TransportError};
 
 /// A path that reads the newest state, which needs a leader and a quorum. It needs no permissions, and servers of
 /// every release support it.
-const QUORUM_PATH: &str = "/readyz/store";
+pub(crate) const QUORUM_PATH: &str = "/readyz/store";
 /// The time limit for the response. Servers end the request themselves after two seconds, those of older releases
 /// after seven.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +38,9 @@ pub(crate) enum UnusableServer {
         "the server {0:?} responds but cannot be used yet: it has no leader or no quorum, or is still starting"
     )]
     NoQuorum(String),
+    /// It would take the node's site back to an older version.
+    #[error("the server {0:?} was restored from a backup that is older than the versions of this site")]
+    Outdated(String),
 }
 
 impl UnusableServer {
@@ -61,6 +64,9 @@ impl UnusableServer {
             Self::Transport(UnknownAuthority(_) | UnknownToPeer(_)) => {
                 "if the cluster was set up anew, or restored without its keys, join it again: with an empty --data-dir \
                  and a new token"
+            }
+            Self::Outdated(_) => {
+                "the site runs on as it is; 'kubectl get sites -o wide' at the server shows the way on"
             }
             Self::NoQuorum(_) => "a quorum needs more than half of the cluster's servers: start the others",
             _ => {

@@ -1,6 +1,7 @@
 //! A node's requests from and to other machines: its kubelet's server, its pods, and the connections to
 //! pods of other nodes. It can be created before the kubelet.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock, Weak};
@@ -8,18 +9,23 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use axum::Router;
+use bytes::Bytes;
 use http::{Request, Response};
 use rustls::server::ResolvesServerCert;
 use sampan_apiserver::{Body, NodeConnector, NodeError};
 use sampan_network::Overlay;
+use sampan_network::lan::Presence;
 use sampan_network::overlay::{Machine, PacketLinks};
 use sampan_network::remote::{BoxedDatagrams, BoxedStream, RemotePods};
 use sampan_pki::Pki;
-use sampan_transport::{Connection, Endpoint, Role, Stream, Traffic};
+use sampan_transport::{Connection, Endpoint, Purpose, Role, Stream, Traffic};
 use sampan_tunnel::LocalNode;
 use sampan_tunnel::content::Upstream;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::lease::LeaseRenewal;
+use crate::neighbours::{Neighbours, Surroundings};
 use crate::packets::Packets;
 use crate::pods::datagrams::OverStream;
 use crate::pods::direct::Direct;
@@ -35,6 +41,7 @@ pub struct NodeRouter {
     machines: Machines,
     upstream: Arc<OnceLock<Upstream>>,
     direct: Direct,
+    neighbours: Neighbours,
     pub(crate) lease: LeaseRenewal,
     certificate: Arc<ServingCertificate>,
 }
@@ -122,7 +129,7 @@ impl NodeRouter {
         let endpoint = self.machines.endpoint()?;
         let own = endpoint.identity().own();
         let (server, port) = (own.role == Role::Server, endpoint.local_address().port());
-        Some(Machine { server, port, key: own.key.to_string() })
+        Some(Machine { server, port, key: own.key.to_string(), notes: !server })
     }
 
     /// Begins to transport packets between this node's pods and those of other nodes; packets that arrive are passed
@@ -131,6 +138,41 @@ impl NodeRouter {
         let packets = Packets::new(Box::new(self.machines.clone()), overlay);
         self.own.set_packets(packets.clone());
         Arc::new(packets)
+    }
+
+    /// Sends a note to every other agent of the site that is in the same LAN, also to those that connect later. It replaces
+    /// this node's earlier note of the topic. A note may have 128 KiB, and all topics together 512 KiB; a larger note is
+    /// not sent, and withdraws the earlier one.
+    pub fn post_note(&self, topic: &'static str, note: Bytes) {
+        self.neighbours.notes.post(topic, note);
+    }
+
+    /// The latest note of a topic from each neighbour that is heard now, by its node's name. The sender is authenticated;
+    /// the content is its own word.
+    pub fn notes(&self, topic: &'static str) -> watch::Receiver<BTreeMap<String, Bytes>> {
+        self.neighbours.notes.subscribe(topic)
+    }
+
+    /// All other nodes of the site, by their names.
+    pub fn neighbours(&self) -> watch::Receiver<BTreeMap<String, Presence>> {
+        self.neighbours.presence()
+    }
+
+    /// Reads the notes of the site's other nodes, which `overlay` knows, for ever. The endpoint must be set before.
+    pub async fn follow_neighbours(&self, overlay: &Overlay) {
+        let located = |node: &str, address: Option<SocketAddr>| {
+            self.machines.locate(node, address);
+            // Earlier attempts to reach its pods may have failed, and would be repeated only after a pause.
+            if let (Some(_), Some(packets)) = (address, self.own.packets()) {
+                self.direct.reset(node);
+                packets.retry(node);
+            }
+        };
+        let agent = match (self.machines.endpoint(), self.upstream()) {
+            (Some(endpoint), Some(Upstream::Server(server))) => Some((endpoint.clone(), server.clone())),
+            _ => None,
+        };
+        self.neighbours.run(Surroundings { node: self.node(), overlay, agent, located: &located }).await;
     }
 
     /// Accepts the connections that other machines make to this node, until the endpoint is closed. On a server, the
@@ -147,10 +189,19 @@ impl NodeRouter {
         let is_known = || self.machines.is_known(&connection);
         if is_known() {
             connection.carry_many();
+            let mut sending_notes = None;
             while let Ok((purpose, stream)) = connection.accept().await
                 && is_known()
             {
-                deliver::accept_stream(purpose, stream, &self.own);
+                if purpose == Purpose::Control {
+                    // A connection has one stream of notes, so a new one ends the one before.
+                    let stop = CancellationToken::new();
+                    sending_notes.replace(stop.clone().drop_guard());
+                    let serving = self.neighbours.clone().serve(stream, connection.clone());
+                    sampan_util::spawn(stop.run_until_cancelled_owned(serving));
+                } else {
+                    deliver::accept_stream(purpose, stream, &self.own);
+                }
             }
         }
         connection.close("this node does not know you");

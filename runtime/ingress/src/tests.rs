@@ -174,6 +174,7 @@ pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harn
         descriptors: sampan_resources::limits::descriptors(),
         memory: Pools::new(budget.clone(), Consumer::Traffic),
         node: "here".into(),
+        slices: sampan_network::service::Slices::new("here"),
         mode: sampan_network::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),
         own_pods: "127.42.0.0/24".parse().unwrap(),

@@ -171,6 +171,8 @@ pub struct Config {
     pub image_dir: PathBuf,
     /// Static pods from manifests on this machine.
     pub static_pods: Option<static_pods::Source>,
+    /// The pods that the node may have to start without a server.
+    pub standby: Option<crate::standby::Standby>,
     /// When unused images are removed.
     pub image_collection: ImageCollection,
     /// The periods of regular tasks.
@@ -253,6 +255,7 @@ impl Config {
             device_plugin_dir: None,
             eviction: Eviction::default(),
             static_pods: None,
+            standby: None,
             image_collection: ImageCollection::default(),
             periods: Periods::default(),
             services: Services::default(),

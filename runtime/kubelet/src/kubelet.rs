@@ -238,6 +238,11 @@ impl Kubelet {
             let follow = watch_api_link(self.manager.clone(), link);
             sampan_util::spawn(background.clone().run_until_cancelled_owned(follow));
         }
+        if let Some(standby) = config.standby.clone() {
+            sampan_util::spawn(
+                background.clone().run_until_cancelled_owned(crate::standby::run(context.clone(), standby)),
+            );
+        }
         let objects = context.objects.clone();
         let (period, token) = (config.periods.objects, background.clone());
         sampan_util::spawn(async move { objects.run(period, token).await });

@@ -26,6 +26,7 @@ pub mod paths;
 pub mod pod;
 pub mod server;
 pub mod services;
+pub mod standby;
 pub mod static_pods;
 pub mod status;
 mod system;

@@ -5,6 +5,7 @@
 //! actions are spawned, and each ends with an event of its own. All decisions are in
 //! [`crate::pod::plan`].
 
+mod endpoints;
 mod halt;
 mod next_images;
 mod perform;
@@ -308,6 +309,7 @@ impl Manager {
             debug_assert_eq!(inner.state.validate(), Ok(()));
             self.timers.set(&slot.uid, plan.wake);
             self.report(slot, &mut inner, now);
+            self.publish_summary(slot, &inner);
             // Containers get the allocated resources, not those that were requested since.
             (plan.actions, resize::allocated(&pod, &inner.state.allocation))
         };

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use sampan_client::Reader;
-use sampan_network::service::{CachedEndpoint, CachedService, CachedSlice};
+use sampan_network::service::{CachedEndpoint, CachedService, CachedSlice, PodSummary, Slices};
+use tokio::sync::watch;
 
 use crate::pod::spec;
 use crate::pod::state::EndpointState;
@@ -17,13 +18,20 @@ const API: (&str, &str) = ("default", "kubernetes");
 /// How long a container's start waits at most until the node has read the cluster's services.
 const SERVICES_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The node's pods that have an address and have not ended, by their UIDs.
+pub type OwnPods = watch::Sender<BTreeMap<String, Arc<PodSummary>>>;
+
 /// The node's view of services. Without readers, only the API server's own service is known.
 #[derive(Clone, Debug, Default)]
 pub struct Services {
     /// All services.
     pub services: Option<Reader<CachedService>>,
-    /// Their endpoints.
+    /// Their endpoints as the servers have them, and so as distant nodes use them.
     pub slices: Option<Reader<CachedSlice>>,
+    /// Their endpoints as this node uses them.
+    pub own_slices: Option<Slices>,
+    /// Where the kubelet publishes its pods, from which the node computes their endpoints.
+    pub own_pods: OwnPods,
 }
 
 impl Services {
@@ -53,26 +61,16 @@ impl Services {
         wanted.iter().flat_map(|(name, service)| variables(name, service)).collect()
     }
 
-    /// Whether a pod is an endpoint of a service.
+    /// Whether a pod is an endpoint of a service, at the servers or on this node.
     pub fn endpoint_state(&self, pod: &Pod) -> EndpointState {
-        let Some(slices) = &self.slices else { return EndpointState::Absent };
         let (namespace, uid) = (spec::namespace(pod), spec::uid(pod));
-        let mut found = EndpointState::Absent;
-        slices.list_where(|slice| {
-            if slice.metadata.namespace.as_deref() == Some(namespace) {
-                for endpoint in slice.endpoints.iter().filter(|endpoint| is_of(endpoint, uid)) {
-                    found = match (found, endpoint_condition(endpoint)) {
-                        (EndpointState::Ready, _) | (_, EndpointState::Ready) => EndpointState::Ready,
-                        (EndpointState::Terminating, _) | (_, EndpointState::Terminating) => {
-                            EndpointState::Terminating
-                        }
-                        _ => EndpointState::Absent,
-                    };
-                }
-            }
-            false
-        });
-        found
+        let mut slices =
+            self.slices.as_ref().map(|slices| slices.in_namespace(namespace)).unwrap_or_default();
+        slices.extend(self.own_slices.iter().flat_map(|slices| slices.in_namespace(namespace)));
+        let endpoints = slices.iter().flat_map(|slice| &slice.endpoints).filter(|one| is_of(one, uid));
+        let states: Vec<EndpointState> = endpoints.map(endpoint_condition).collect();
+        let mut by_precedence = [EndpointState::Ready, EndpointState::Terminating].into_iter();
+        by_precedence.find(|state| states.contains(state)).unwrap_or(EndpointState::Absent)
     }
 }
 

@@ -13,6 +13,7 @@ pub mod cni;
 pub mod conflict;
 pub mod dns;
 mod forwarding;
+pub mod lan;
 mod local;
 mod local_ports;
 mod loopback;
@@ -43,7 +44,7 @@ mod system;
 mod threads;
 pub mod upkeep;
 
-pub use announce::Announcer;
+pub use announce::{Announcer, SiteChannels};
 pub use cidrs::{Cidrs, Family, InvalidCidrs};
 pub use local::{LocalBody, LocalHandler, LocalPods};
 pub use local_ports::LocalPorts;

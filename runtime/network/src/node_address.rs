@@ -29,7 +29,12 @@ fn leads_to_other_machines(interface: &str, flags: InterfaceFlags, address: Ipv4
     flags.contains(InterfaceFlags::IFF_RUNNING)
         && !flags.contains(InterfaceFlags::IFF_LOOPBACK)
         && !address.is_link_local()
-        && !INTERNAL.iter().any(|prefix| interface.starts_with(prefix))
+        && !is_internal(interface)
+}
+
+/// Whether an interface leads to this machine's own containers or virtual machines.
+pub(crate) fn is_internal(interface: &str) -> bool {
+    INTERNAL.iter().any(|prefix| interface.starts_with(prefix))
 }
 
 /// The kernel's choice in one family; `None` without a default route. No packet is sent.

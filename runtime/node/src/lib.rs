@@ -2,6 +2,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 pub mod content;
+mod endpoints;
 pub mod linux;
 mod local_ports;
 pub mod node;
@@ -10,4 +11,5 @@ pub mod ranges;
 mod releases;
 mod resolver;
 mod services;
+mod stand_in;
 mod static_pods;

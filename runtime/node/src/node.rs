@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use sampan_agent::NodeRouter;
+use sampan_agent::{NodeRouter, StandIn};
 use sampan_client::{ApiLink, SharedInformers};
 use sampan_ingress::Counts;
 use sampan_kubelet::disk::Overflow;
 use sampan_kubelet::{ClockSkew, Kubelet};
 use sampan_network::policy::guard;
+use sampan_network::service::Slices;
 use sampan_network::{PodNetwork, Policies, RangeConfig, RemotePodForwarder, ServiceRange, SetUp, upkeep};
 use sampan_wasm::ImageStore;
 use sampan_wasm::WasmRuntime;
@@ -21,7 +22,7 @@ use crate::paced_images::PacedImages;
 use crate::ranges::NodeRanges;
 use crate::releases::WasmParts;
 use crate::services::{self, ClusterNetwork};
-use crate::{linux, resolver, static_pods};
+use crate::{linux, resolver, stand_in, static_pods};
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::pod_settings;
 use sampan_config::settings::NodeSettings;
@@ -38,22 +39,33 @@ pub struct Api {
     client: kube::Client,
     link: Option<watch::Receiver<ApiLink>>,
     clock_skew: Option<ClockSkew>,
+    stand_in: Option<StandIn>,
 }
 
 impl Api {
     /// The API in this process.
     pub fn local(client: kube::Client) -> Self {
-        Self { client, link: None, clock_skew: None }
+        Self { client, link: None, clock_skew: None, stand_in: None }
     }
 
     /// For the API server in the same process, which may not be ready yet.
     pub fn own(node: &sampan_agent::OwnNode, clock_skew: ClockSkew) -> Self {
-        Self { client: node.client(), link: Some(node.api_link()), clock_skew: Some(clock_skew) }
+        Self {
+            client: node.client(),
+            link: Some(node.api_link()),
+            clock_skew: Some(clock_skew),
+            stand_in: Some(node.stand_in().clone()),
+        }
     }
 
     /// The API on another machine.
     pub fn remote(agent: &sampan_agent::Agent) -> Self {
-        Self { client: agent.client(), link: Some(agent.api_link()), clock_skew: Some(agent.clock_skew()) }
+        Self {
+            client: agent.client(),
+            link: Some(agent.api_link()),
+            clock_skew: Some(agent.clock_skew()),
+            stand_in: Some(agent.stand_in().clone()),
+        }
     }
 }
 
@@ -104,7 +116,9 @@ fn start_infrastructure(
     let network = pod_network(settings, process, ranges)?;
     let services = service_range(components, process, ranges, &network)?;
     let mut informers = SharedInformers::new(api.client.clone());
-    let (names, dns) = resolver::new(ranges, network.net(), &settings.resolv_conf, &mut informers)?;
+    let slices = Slices::new(&settings.name);
+    let (names, dns) =
+        resolver::new(ranges, network.net(), &settings.resolv_conf, &mut informers, slices.clone())?;
     resolver::follow(components, api.client.clone(), names.clone());
     let addresses = watch::channel(BTreeSet::from_iter(network.node_addresses()));
     let policies = Policies::new(&settings.name, ranges.cluster_cidr, network.net(), addresses.1.clone());
@@ -132,16 +146,14 @@ fn start_infrastructure(
         settings,
         process,
         counts: counts.clone(),
-        remote: node_router.elsewhere(),
+        router: node_router,
+        slices: slices.clone(),
     };
     services::start(components, &mut informers, around)?;
     if api.link.is_some() {
         start_overlay(components, &cluster, ranges, &network, api.client.clone(), node_router);
     }
-    let service_cache = sampan_kubelet::services::Services {
-        services: Some(informers.reader()),
-        slices: Some(informers.reader()),
-    };
+    let service_cache = services::start_endpoints(components, &mut informers, &cluster, node_router, slices);
     components.start("watches", WATCH_STOP_TIMEOUT, |shutdown| informers.run(shutdown));
     Ok(Infrastructure { network, cluster, policies, dns, overflow, wasm, counts, handlers, service_cache })
 }
@@ -194,7 +206,11 @@ async fn start_runtimes_and_kubelet(
     config.ingress = counts;
     config.local_pods = Some(handlers);
     config.policies = Some(policies.clone());
-    start_kubelet(components, settings, process, config, (network, policies, wasm), node_router).await
+    let versions = crate::releases::versions_file(settings);
+    let guard = api.stand_in.map(|stand_in| {
+        stand_in::connect(components, process, &mut config, (stand_in, versions), node_router)
+    });
+    start_kubelet(components, settings, process, config, (network, policies, wasm, guard), node_router).await
 }
 
 /// Starts the kubelet, and connects it with the other nodes.
@@ -203,7 +219,7 @@ async fn start_kubelet(
     settings: &NodeSettings,
     process: &RunningServices,
     config: sampan_kubelet::Config,
-    (network, policies, releases): (Arc<PodNetwork>, Policies, WasmParts),
+    (network, policies, releases, guard): (Arc<PodNetwork>, Policies, WasmParts, Option<axum::Router>),
     node_router: &NodeRouter,
 ) -> Result<(), CommandError> {
     let releases = releases.routes(settings, config.images.clone());
@@ -212,7 +228,9 @@ async fn start_kubelet(
     if let Err(error) = process.loopback.record() {
         tracing::warn!(%error, "failed to record the node's loopback ranges: they may change at the next start");
     }
-    node_router.connect(kubelet.server().merge(releases).merge(process.plans.route()));
+    node_router.connect(
+        kubelet.server().merge(releases).merge(guard.unwrap_or_default()).merge(process.plans.route()),
+    );
     node_router.open_pods(kubelet.is_pod());
     sampan_process::diagnosis::start_metrics(components, settings, &kubelet);
     process.health.set_node(kubelet.readiness());
@@ -337,6 +355,10 @@ fn start_overlay(
     let running = overlay.clone();
     components.start("other nodes' pods", WATCH_STOP_TIMEOUT, |shutdown| {
         running.run(client, links, routed, shutdown)
+    });
+    let (router, nodes) = (node_router.clone(), overlay.clone());
+    components.start("the site's other nodes", WATCH_STOP_TIMEOUT, |shutdown| async move {
+        shutdown.run_until_cancelled(router.follow_neighbours(&nodes)).await;
     });
     cluster.set_remote_pods(RemotePodForwarder::new(
         ranges.cluster_cidr,

@@ -30,8 +30,14 @@ impl WasmParts {
         }
         let Self { runtime, wasm, servers } = self;
         let (data_dir, eviction) = (settings.data_dir.clone(), settings.pods.eviction.clone());
-        Installer { data_dir, eviction, wasm, images, load_linux, servers }.routes(runtime)
+        let installer = Installer { data_dir, eviction, wasm, images, load_linux, servers };
+        installer.routes(runtime).merge(sampan_releases::restore::node_route(versions_file(settings)))
     }
+}
+
+/// The file with the versions that the node's site runs.
+pub(crate) fn versions_file(settings: &NodeSettings) -> PathBuf {
+    settings.data_dir.join("agent").join(sampan_agent::SITE_VERSIONS_FILE)
 }
 
 fn loader(images: LinuxImages) -> LoadLinuxImage {

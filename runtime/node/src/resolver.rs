@@ -12,6 +12,7 @@ use kube::Api;
 use sampan_client::{Change, Informer, SharedInformers};
 use sampan_network::dns::server::Sockets;
 use sampan_network::dns::{self, Custom, Machine, NodeDns, Resolver, WatchedObjects, Zone};
+use sampan_network::service::Slices;
 use sampan_network::{Cidrs, ServiceRange, StandIn};
 
 use crate::ranges::NodeRanges;
@@ -29,8 +30,9 @@ pub(crate) fn new(
     own_pods: Cidrs,
     resolv_conf: &Path,
     informers: &mut SharedInformers,
+    slices: Slices,
 ) -> Result<(Arc<Resolver>, NodeDns), CommandError> {
-    let objects = WatchedObjects { services: informers.reader(), slices: informers.reader() };
+    let objects = WatchedObjects { services: informers.reader(), slices, watched_slices: informers.reader() };
     let server = dns::address(ranges.service_cidr);
     let machine = Arc::new(Machine::new(resolv_conf, Path::new("/etc/hosts")));
     let cidrs = ranges.cluster_cidr.iter().chain(ranges.service_cidr.iter());

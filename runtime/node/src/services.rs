@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Api, ObjectMeta, PostParams};
+use sampan_agent::NodeRouter;
 use sampan_api::from_zero::WAITS;
 use sampan_client::{EventType, ObjectKey, Recorder, SharedInformers};
 use sampan_cri::{DnsConfig, PodRef};
@@ -18,15 +19,15 @@ use sampan_network::dns::{LookupError, Resolver};
 use sampan_network::policy::Acceptance;
 use sampan_network::policy::sockets::{self, Connection};
 use sampan_network::proxy::UNPRIVILEGED;
-use sampan_network::remote::RemotePods;
-use sampan_network::service::{self, CachedSlice, Endpoint, PortName, Protocol};
+use sampan_network::service::{self, CachedSlice, Endpoint, PortName, Protocol, Slices};
 use sampan_network::{
     Announcer, Family, LocalHandler, LocalPods, Overlay, PodNetwork, Policies, Proxy, ProxyConfig,
-    RemotePodForwarder, ServiceRange, StandIn, own_addresses,
+    RemotePodForwarder, ServiceRange, SiteChannels, StandIn, own_addresses,
 };
 use sampan_wasm::{HostNetwork, ResolveError, Transport, WasmRuntime};
 use tokio::sync::watch;
 
+use crate::endpoints::Endpoints;
 use crate::ranges::NodeRanges;
 use crate::resolver::DnsSocket;
 use sampan_base::error::{CommandError, WithContext};
@@ -314,8 +315,10 @@ pub(crate) struct ProxyInputs<'a> {
     pub(crate) process: &'a RunningServices,
     /// The counts of responses for ingresses.
     pub(crate) counts: Counts,
-    /// Connects to pods of other nodes.
-    pub(crate) remote: Arc<dyn RemotePods>,
+    /// Connects to other nodes and their pods.
+    pub(crate) router: &'a NodeRouter,
+    /// The endpoints that the node uses.
+    pub(crate) slices: Slices,
 }
 
 /// Starts the proxy.
@@ -324,11 +327,11 @@ pub(crate) fn start(
     informers: &mut SharedInformers,
     around: ProxyInputs<'_>,
 ) -> Result<(), CommandError> {
+    let announced = start_announcer(components, informers, &around);
     let services = around.network.services.clone();
     let (own, addresses) = around.addresses;
     let recorder = Recorder::new(around.client.clone(), "service-proxy", around.node);
     let (asking, node) = (around.client.clone(), around.node.to_owned());
-    let (announcer, announced) = Announcer::new(around.node, around.client.clone(), informers);
     let config = ProxyConfig {
         descriptors: sampan_resources::limits::descriptors(),
         memory: sampan_http::buffers::Pools::of(sampan_resources::Consumer::Traffic),
@@ -338,11 +341,12 @@ pub(crate) fn start(
         pods: around.ranges.cluster_cidr,
         own_pods: around.pods.net(),
         services: services.clone(),
+        slices: around.slices.clone(),
         addresses: addresses.clone(),
         policies: around.network.policies.clone(),
         local_pods: around.handlers,
         routed: around.network.overlay.routed(),
-        remote: Some(around.remote),
+        remote: Some(around.router.elsewhere()),
         report: Arc::new(move |port, reason, text| match reason {
             WAITS => drop(sampan_util::spawn(request_scale_up(
                 asking.clone(),
@@ -354,8 +358,9 @@ pub(crate) fn start(
         }),
     };
     let proxy = Proxy::new(config).with_context(|| "services cannot be served".to_owned())?;
-    let (by_service, by_node) = (proxy.clone(), proxy.clone());
+    let (by_service, by_slice, by_node) = (proxy.clone(), proxy.clone(), proxy.clone());
     informers.on_change(move |change| by_service.service_changed(change));
+    informers.on_change(move |change| by_slice.slice_changed(change));
     if let Some(ports) =
         around.process.loopback.local_ports().filter(|_| around.process.supervisor.owns_process())
     {
@@ -364,11 +369,8 @@ pub(crate) fn start(
     if around.settings.metered {
         fetch_on_demand(informers, &proxy, around.node, around.client.clone());
         around.network.policies.watch_few_pods();
-    } else {
-        let by_slice = proxy.clone();
-        informers.on_change(move |change| by_slice.slice_changed(change));
     }
-    around.network.overlay.shared_endpoints().follow(around.node, informers);
+    around.network.overlay.shared_endpoints().follow(around.node, &around.slices, informers);
     let own_node = informers.informer(&format!("metadata.name={}", around.node));
     own_node.on_change(move |change| by_node.node_changed(change));
     // This runs only once, so the value is not set yet.
@@ -378,7 +380,6 @@ pub(crate) fn start(
     components.start("forbidden connections", STOP_TIMEOUT, |shutdown| async move {
         shutdown.run_until_cancelled(network.end_forbidden()).await;
     });
-    components.start("load balancers", STOP_TIMEOUT, |shutdown| announcer.run(shutdown));
     let (policies, client) = (around.network.policies.clone(), around.client.clone());
     components.start("policies", STOP_TIMEOUT, |shutdown| policies.follow(client, informers, shutdown));
     let (carrying, families) = (proxy.clone(), families(around.pods));
@@ -407,6 +408,53 @@ pub(crate) fn start(
     Ok(())
 }
 
+/// Starts answering at the addresses of load balancers. Returns those that are on an interface.
+fn start_announcer(
+    components: &mut Components,
+    informers: &mut SharedInformers,
+    around: &ProxyInputs<'_>,
+) -> watch::Receiver<BTreeSet<IpAddr>> {
+    const TOPIC: &str = "load-balancers";
+    let router = around.router.clone();
+    let site = SiteChannels {
+        notes: router.notes(TOPIC),
+        presence: router.neighbours(),
+        post: Box::new(move |note| router.post_note(TOPIC, note)),
+    };
+    let (announcer, announced) =
+        Announcer::new(around.node, around.client.clone(), informers, around.slices.clone(), site);
+    components.start("load balancers", STOP_TIMEOUT, |shutdown| announcer.run(shutdown));
+    announced
+}
+
+/// Starts computing the endpoints of this node's pods and of its neighbours'. Returns the kubelet's view of the services.
+pub(crate) fn start_endpoints(
+    components: &mut Components,
+    informers: &mut SharedInformers,
+    network: &ClusterNetwork,
+    router: &NodeRouter,
+    slices: Slices,
+) -> sampan_kubelet::services::Services {
+    let services = sampan_kubelet::services::Services {
+        services: Some(informers.reader()),
+        slices: Some(informers.reader()),
+        own_slices: Some(slices.clone()),
+        own_pods: watch::Sender::default(),
+    };
+    let endpoints = Endpoints {
+        router: router.clone(),
+        own_pods: services.own_pods.clone(),
+        overlay: network.overlay.clone(),
+        policies: network.policies.clone(),
+        slices,
+    };
+    let following = endpoints.follow(informers);
+    components.start("endpoints", STOP_TIMEOUT, |shutdown| async move {
+        shutdown.run_until_cancelled(following).await;
+    });
+    services
+}
+
 /// Serves ingresses once the network policies have been read.
 fn start_ingresses(components: &mut Components, ingresses: IngressProxy, policies: Policies) {
     components.start("ingresses", STOP_TIMEOUT, |shutdown| async move {
@@ -420,7 +468,7 @@ fn fetch_on_demand(informers: &mut SharedInformers, proxy: &Proxy, node: &str, c
     let slices = informers.informer::<CachedSlice>("");
     slices.parameter("sampanView", "local");
     slices.parameter("sampanNode", node);
-    proxy.fetch_endpoints_on_demand(client, slices.reader());
+    proxy.fetch_endpoints_on_demand(client);
 }
 
 /// The ports at which ingresses may be served: a node without privileges replaces those below 1024.

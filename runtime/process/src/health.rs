@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use sampan_agent::LinkState;
+use sampan_agent::{LinkState, StandIn};
 use sampan_apiserver::ApiServer;
 use sampan_backup::{Existing, Location, SaveOptions};
 use sampan_kubelet::disk::DiskState;
@@ -57,6 +57,7 @@ struct Parts {
     store: Option<Weak<RaftStore>>,
     link: Option<watch::Receiver<LinkState>>,
     node: Option<Readiness>,
+    stand_in: Option<Weak<StandIn>>,
     handlers: Option<Weak<dyn LocalPods>>,
     api: Weak<Applier>,
     liveness: Liveness,
@@ -86,6 +87,11 @@ impl Health {
         let runtime = tokio::runtime::Handle::current();
         self.liveness().watch_blocking("the kubelet", runtime, move || probed.wait_for_locks());
         self.0.lock().node = Some(node);
+    }
+
+    /// Lets the node report the pods that it should have and has not, for as long as `stand_in` is kept.
+    pub fn set_stand_in(&self, stand_in: &Arc<StandIn>) {
+        self.0.lock().stand_in = Some(Arc::downgrade(stand_in));
     }
 
     /// Sets the handlers that [`Self::has_handler`] looks at.
@@ -238,6 +244,11 @@ async fn status(SocketState { settings, health, supervisor }: &SocketState) -> S
             Some(pods) => status.pods = pods.into_iter().map(describe).collect(),
             None => status.problems.push("the node is not ready".to_owned()),
         }
+    }
+    if let Some(stand_in) = health.parts().stand_in.and_then(|stand_in| stand_in.upgrade()) {
+        let missing =
+            |name| Pod { uid: String::new(), name: format!("{name} (missing)"), state: PodState::NotReady };
+        status.pods.extend(stand_in.missing_pods().into_iter().map(missing));
     }
     status.quota_warning = health.parts().server.upgrade().and_then(|server| server.quota_warning());
     let pod_cidrs = health.parts().pod_cidrs.and_then(|source| source.upgrade());

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A Release with a selector of sites takes no steps itself: `fleet` assigns its bundles to the sites, and each site takes
-//! the same steps with a status of its own.
+//! the same steps with a status of its own. A [`Guard`] on each of its nodes goes back if the link fails meanwhile.
 //!
 //! [`Window`], [`waves`], [`sites`] and [`node_call`] know nothing of bundles, and serve other kinds of updates too.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
@@ -18,6 +18,7 @@ mod error;
 mod fleet;
 mod follow;
 mod grants;
+mod guard;
 mod health;
 mod inbox;
 mod installer;
@@ -28,6 +29,7 @@ mod mirror;
 pub mod node_call;
 mod package;
 mod records;
+pub mod restore;
 mod scope;
 pub mod sites;
 mod source_change;
@@ -36,15 +38,15 @@ mod state;
 mod steps;
 mod system;
 pub mod waves;
-mod window;
 mod workloads;
 
 pub use grants::Grants;
+pub use guard::Guard;
 pub use inbox::{Inbox, InboxError, WaitError};
 pub use installer::{Installer, LoadLinuxImage};
 pub use machine::{Machine, store};
 pub use mirror::{Mirrored, mirror};
+pub use sampan_kinds::window::{Window, WindowError};
 pub use spec::{SpecDuration, duration};
 pub use state::{OfferError, Permission};
 pub use steps::holds::holders_of_node;
-pub use window::{Window, WindowError};

@@ -56,8 +56,16 @@ pub(crate) fn hash(value: &Value) -> u64 {
     hasher.finish()
 }
 
-/// A hash of what decides which images a node needs, and whether it can get them.
+/// A hash of what decides which images a node needs, whether it can get them, and whether it has gone back alone.
 pub(crate) fn node_state(node: &DynamicObject) -> u64 {
     let version = node.data.pointer("/status/nodeInfo/kubeletVersion");
-    hash(&json!([node.uid(), node.labels(), node.data.get("spec"), is(&node.data, "Ready"), version]))
+    let gone_back = node.annotations().get(sampan_agent::stand_in::GONE_BACK);
+    hash(&json!([
+        node.uid(),
+        node.labels(),
+        node.data.get("spec"),
+        is(&node.data, "Ready"),
+        version,
+        gone_back
+    ]))
 }

@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::api;
 use crate::mirror::{Mirrored, mirror};
+use crate::restore::AHEAD_PREFIX;
 use crate::workloads::{condition, text};
 
 /// A site.
@@ -24,6 +25,8 @@ pub struct Site {
     pub is_held: bool,
     /// The versions to which it is pinned, by the names of Releases.
     pub pins: BTreeMap<String, String>,
+    /// The versions that its nodes have reported and a restored database did not know, by the names of Releases.
+    pub ahead: BTreeMap<String, String>,
     /// The data of its ConfigMap.
     pub variables: Variables,
 }
@@ -42,14 +45,18 @@ impl Site {
     fn of_namespace(namespace: &DynamicObject) -> Option<Self> {
         let name = sites::site_of(namespace.metadata.labels.as_ref())?;
         let annotations = namespace.annotations();
-        let pin = |(key, version): (&String, &String)| {
-            Some((key.strip_prefix(PIN_PREFIX)?.to_owned(), version.clone()))
+        let versions = |prefix: &str| {
+            let by_release = |(key, version): (&String, &String)| {
+                Some((key.strip_prefix(prefix)?.to_owned(), version.clone()))
+            };
+            annotations.iter().filter_map(by_release).collect()
         };
         let is_own = sites::namespace(name) == namespace.name_any();
         (is_own && namespace.metadata.deletion_timestamp.is_none()).then(|| Self {
             labels: namespace.labels().clone(),
             is_held: annotations.get(HOLD).is_some_and(|value| value != "false"),
-            pins: annotations.iter().filter_map(pin).collect(),
+            pins: versions(PIN_PREFIX),
+            ahead: versions(AHEAD_PREFIX),
             variables: Variables::new(),
         })
     }

@@ -15,10 +15,8 @@ use serde_json::Value;
 
 use super::node_restriction::withhold_labels;
 use super::{Operation, Plugin, Review};
-use crate::enrolled::{self, Record};
+use crate::enrolled::{self, LABELS_APPLIED, Record};
 
-/// The annotation with the key of the machine whose labels were applied: a Node may outlive its machine.
-const APPLIED: &str = "sampan.dev/token-labels-applied";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// What a site's node may say about itself, besides its name.
 const MACHINE_LABELS: [&str; 6] = [
@@ -61,7 +59,7 @@ impl Plugin for AssignedLabels {
         let Some(old) = review.old.map(ObjectMeta::of).filter(|_| is_deleted) else { return Ok(()) };
         let site = old.label(sites::LABEL);
         // Without the annotation, no administrator has removed the label: it was never applied.
-        if site.is_some() || old.annotation(APPLIED).is_some() {
+        if site.is_some() || old.annotation(LABELS_APPLIED).is_some() {
             enrolled::record_site(&*self.0, review.name, site).await?;
         }
         Ok(())
@@ -71,7 +69,7 @@ impl Plugin for AssignedLabels {
 /// Sets the labels the first time; from then on, leaves them as they were.
 fn enforce(assigned: &Record, object: &mut Value, old: Option<&Value>) {
     let applied =
-        old.map(ObjectMeta::of).filter(|old| old.annotation(APPLIED) == Some(assigned.key.as_str()));
+        old.map(ObjectMeta::of).filter(|old| old.annotation(LABELS_APPLIED) == Some(assigned.key.as_str()));
     for (label, value) in &assigned.labels {
         match applied.as_ref().map_or(Some(value.as_str()), |old| old.label(label)) {
             Some(value) => meta::set_label(object, label, value),
@@ -81,7 +79,7 @@ fn enforce(assigned: &Record, object: &mut Value, old: Option<&Value>) {
             }
         }
     }
-    meta::set_annotation(object, APPLIED, &assigned.key);
+    meta::set_annotation(object, LABELS_APPLIED, &assigned.key);
 }
 
 #[cfg(test)]
@@ -94,8 +92,7 @@ mod tests {
     fn a_node_cannot_change_assigned_labels() {
         let assigned: Record =
             serde_json::from_value(json!({"key": "k", "labels": {"a": "1", "b": "1"}})).unwrap();
-        let node =
-            |key: &str, labels: Value| json!({"metadata": {"annotations": {APPLIED: key}, "labels": labels}});
+        let node = |key: &str, labels: Value| json!({"metadata": {"annotations": {LABELS_APPLIED: key}, "labels": labels}});
         for (old, expected) in [
             (None, json!({"a": "1", "b": "1", "own": "x"})),
             (Some(node("former", json!({"a": "0"}))), json!({"a": "1", "b": "1", "own": "x"})),

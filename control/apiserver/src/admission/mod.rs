@@ -33,6 +33,7 @@ mod site_view;
 mod sites;
 mod storage_protection;
 mod webhooks;
+mod windows;
 mod write;
 
 use std::sync::Arc;
@@ -195,6 +196,7 @@ impl Admission {
                 Box::new(pod_security::PodSecurity::new(objects.clone())),
                 Box::new(shared_processes::SharedProcesses(is_wasm)),
                 Box::new(site_view::ReadOnlySites),
+                Box::new(windows::ValidWindows),
                 Box::new(role_escalation::RoleEscalation::new(Arc::clone(roles), objects.clone())),
                 Box::new(service_ranges::UsedRanges::new(objects.clone(), ranges.clone())),
                 Box::new(ParamRights::new(objects.clone(), Arc::clone(authorizer))),

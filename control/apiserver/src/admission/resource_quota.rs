@@ -86,6 +86,7 @@ impl Plugin for ResourceQuota {
     async fn validate(&self, review: &Review<'_>, object: Option<&Value>) -> Result<(), Status> {
         let Some(object) = object else { return Ok(()) };
         if review.namespace.is_empty()
+            || crate::delegations::is_template_check(review.user, review.dry_run)
             || !matches!(review.subresource, "" | "resize")
             || review.operation == Operation::Delete
         {

@@ -3,6 +3,7 @@
 //! the file, so that a slow disk does not delay requests; if it cannot keep up, entries are dropped and their
 //! number is logged.
 
+mod on_the_spot;
 mod policy;
 
 use std::fs::OpenOptions;
@@ -23,6 +24,8 @@ use serde_json::{Value, json};
 use crate::auth::UserInfo;
 use crate::request::RequestInfo;
 
+pub use on_the_spot::ON_THE_SPOT;
+pub(crate) use on_the_spot::record_action;
 use policy::{AuditSettings, Stage};
 pub(crate) use policy::{Level, Policy};
 

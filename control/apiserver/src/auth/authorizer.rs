@@ -79,6 +79,9 @@ pub(crate) const JOIN_PATHS: &[&str] =
 /// route checks that).
 const SERVER_PATHS: &[&str] = &["/sampan/v1/members"];
 
+/// Where a node reports the versions of releases that its site runs, before it uses a server.
+pub const SITE_VERSIONS_PATH: &str = "/sampan/v1/site-versions";
+
 /// Paths that clients need before they know what they may do.
 const DISCOVERY_PATHS: &[&str] = &["/api", "/apis", "/openapi"];
 
@@ -138,7 +141,7 @@ impl Authorizer for BuiltInAuthorizer {
     }
 }
 
-/// The routes of this project: components and nodes have no business there, administrators do.
+/// The routes of this project: they are for administrators, except those of machines about themselves.
 fn extension(user: &UserInfo, path: &str) -> Decision {
     let why = if JOIN_PATHS.contains(&path) {
         "open to everyone"
@@ -146,6 +149,8 @@ fn extension(user: &UserInfo, path: &str) -> Decision {
         "member of system:masters"
     } else if user.in_group(SERVERS) && SERVER_PATHS.iter().any(|root| at_or_below(path, root)) {
         "a server of the cluster"
+    } else if user.node_name().is_some() && path == SITE_VERSIONS_PATH {
+        "a node's own business"
     } else {
         return Decision::NoOpinion;
     };

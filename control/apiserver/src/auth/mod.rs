@@ -12,8 +12,10 @@ mod token_user;
 mod tokens;
 mod user;
 
+pub use authorizer::SITE_VERSIONS_PATH;
 pub use authorizer::{Attributes, Authorizer, BuiltInAuthorizer, Decision};
 pub use revocation::{Revocations, revoked};
+pub(crate) use user::UNIT_EXTRA;
 pub use user::{KEY_EXTRA, UserInfo};
 
 pub(crate) use authorizer::{EXTENSION_ROOT, JOIN_PATHS, PUBLIC_PATHS, at_or_below};

@@ -1,6 +1,6 @@
 //! What a node's agent may do: what the node's own pods need, and nothing else.
 //!
-//! A node may read what its pods name (secrets, config maps, the service account), and the
+//! A node may read what its pods and its Delegations name (secrets, config maps, the service account), and the
 //! certificates of the ingresses that it serves. Of the kinds that all nodes may list, a site's node gets only a part
 //! (`cacher::sites`). For writes only the kinds are checked here; the
 //! admission plugin `NodeRestriction`, which sees the objects, checks that they are the node's own.
@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::{Attributes, Authorizer, Decision, UserInfo};
 use crate::cacher::sites::Scope;
 use crate::cacher::{Cacher, Caches, Page, Selection};
+use crate::delegations;
 
 const READ: &[&str] = &["get", "list", "watch"];
 const LEASES: &str = "kube-node-lease";
@@ -116,6 +117,12 @@ fn rule<'a>(node: &str, attributes: &Attributes<'a>) -> Rule<'a> {
             }
         }
         ("coordination.k8s.io", "leases", "") => lease(node, verb, namespace, name),
+        _ if delegations::is_resource(group, resource) => match (verb, subresource) {
+            // Lists and watches show a node only its own.
+            ("list" | "watch", "") => Rule::Allowed,
+            ("patch", "status") if delegations::is_of(node, name) => Rule::Allowed,
+            _ => Rule::Refused("can only list its own delegations, and patch their statuses"),
+        },
         _ => {
             let path = |rule: &str| match rule.split_once('/') {
                 Some(rule) => rule == (resource, subresource),
@@ -238,7 +245,8 @@ impl NodeAuthorizer {
                 let found = |pods: &Cacher| {
                     pods.any_in(namespace, |pod| pod.refers_to(plural, name) && on_node(pods, pod))
                 };
-                let is_named = self.holds(found).await;
+                let is_named = self.holds(found).await
+                    || delegations::refer_to(&self.caches, node, plural, namespace, name).await;
                 let scope = self.scope(node).await?;
                 let scope = scope.as_deref();
                 // A node that has moved to another site may still have pods of the former one.
@@ -254,7 +262,11 @@ impl NodeAuthorizer {
                         pods.any_in(&namespace, |pod| pod.refers_to(CLAIMS, &claim) && on_node(pods, pod))
                     })
                 };
-                (self.holds(found).await, "no pod of this node uses this volume")
+                let mut is_used = self.holds(found).await;
+                if let Some((namespace, claim)) = self.claim_of(name).filter(|_| !is_used) {
+                    is_used = delegations::refer_to(&self.caches, node, CLAIMS, &namespace, &claim).await;
+                }
+                (is_used, "no pod of this node uses this volume")
             }
             Rule::Inhabited(namespace) => {
                 let found = |pods: &Cacher| pods.any_in(namespace, |pod| on_node(pods, pod));

@@ -9,6 +9,8 @@ pub(crate) const ALL_AUTHENTICATED: &str = "system:authenticated";
 /// Where [`UserInfo::extra`] has the key that a machine of the cluster proved: SHA-256 of the public
 /// key (`SubjectPublicKeyInfo`), hex.
 pub const KEY_EXTRA: &str = "sampan.io/key-id";
+/// Where it has the organizational unit of a machine's certificate, which states a node's site.
+pub(crate) const UNIT_EXTRA: &str = "sampan.io/unit";
 /// How the names of nodes' agents begin.
 const NODE_PREFIX: &str = "system:node:";
 const ANONYMOUS: &str = "system:anonymous";
@@ -74,7 +76,7 @@ impl UserInfo {
     }
 
     /// The name of the node whose agent this is, if it is one.
-    pub(crate) fn node_name(&self) -> Option<&str> {
+    pub fn node_name(&self) -> Option<&str> {
         self.name.strip_prefix(NODE_PREFIX).filter(|name| !name.is_empty() && self.in_group(NODES))
     }
 

@@ -14,6 +14,7 @@ use crate::body::Body;
 use crate::cacher::Listing;
 use crate::call::{Call, Target};
 use crate::memory::{Urgency, cost};
+use crate::nodes::PodDeletion;
 use crate::registry::{DeleteOptions, Propagation};
 use crate::request::decode::{self, Decoded};
 use crate::request::options::{FieldValidation, ListOptions, invalid_options};
@@ -44,6 +45,16 @@ const RETURNED: [&str; 12] = [
 pub(super) async fn delete(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {
     let renderer = call.renderer(target)?;
     let Options { deletion, dry_run, object } = options(call)?;
+    if let Some(deleter) = call.state.pod_deleter.as_ref().filter(|_| target.resource.is_core("pods")) {
+        let deleted = deleter.delete(PodDeletion {
+            namespace: &call.info.namespace,
+            name: &call.info.name,
+            uid: deletion.uid.as_deref(),
+            grace_seconds: deletion.grace_period_seconds,
+            is_dry_run: dry_run,
+        });
+        return Ok(renderer.object(StatusCode::OK, deleted.await?));
+    }
     let write = call.write(target, Part::Main, dry_run, &object);
     let deleted = target.registry.delete(&write, &call.info.name, &deletion).await?;
     let returned = target.resource.custom.is_none() && RETURNED.contains(&target.resource.plural.as_str());

@@ -12,6 +12,7 @@ use crate::body::Body;
 use crate::cacher::{Listing, Object, Page, Selection};
 use crate::call::{Call, Target};
 use crate::conversion;
+use crate::delegations;
 use crate::memory::{Reader, Urgency, cost};
 use crate::registry::{Consistency, ListRequest};
 use crate::request::ContinueToken;
@@ -145,9 +146,15 @@ pub(super) fn selection(call: &Call, target: Target<'_>, options: &ListOptions) 
         return Err(Status::bad_request(format!("field label not supported: {label}")));
     }
     let after_conversion = own.any(|label| target.registry.converts() || !cached.contains(&label));
+    let labels = match call.user.node_name() {
+        Some(node) if delegations::is_resource(&target.resource.group, &target.resource.plural) => {
+            delegations::selector(node)
+        }
+        _ => options.labels.clone(),
+    };
     Ok(Selection {
         namespace: call.namespace(target.resource).to_owned(),
-        labels: options.labels.clone(),
+        labels,
         converted_fields: if after_conversion {
             std::mem::take(&mut fields)
         } else {

@@ -11,8 +11,9 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use sampan_api::status::Status;
 
-use crate::auth::{JOIN_PATHS, PUBLIC_PATHS, UserInfo, at_or_below, refusal};
+use crate::auth::{JOIN_PATHS, KEY_EXTRA, PUBLIC_PATHS, UNIT_EXTRA, UserInfo, at_or_below, refusal};
 use crate::request::RequestInfo;
+use crate::site_recovery;
 use crate::state::ServerState;
 
 /// Where a request comes from.
@@ -38,7 +39,7 @@ impl Caller {
 
 /// The user who makes the request, or 401.
 pub(super) async fn authenticate(
-    state: &ServerState,
+    state: &Arc<ServerState>,
     caller: Caller,
     headers: &HeaderMap,
     info: &RequestInfo,
@@ -48,7 +49,7 @@ pub(super) async fn authenticate(
         Caller::Network(Some(user)) => {
             let refused = state.revocations.as_deref().and_then(|known| refusal(known, &user));
             return match refused {
-                None => Ok((*user).clone()),
+                None => recover_site(state, &user).await.map(|()| (*user).clone()),
                 Some(why) => Err(Status::failure(401, "Unauthorized", why)),
             };
         }
@@ -71,4 +72,13 @@ pub(super) async fn authenticate(
         && (PUBLIC_PATHS.iter().any(|root| at_or_below(&info.path, root))
             || (state.extension.is_some() && JOIN_PATHS.contains(&info.path.as_str())));
     if open && given.is_empty() { Ok(UserInfo::anonymous()) } else { Err(Status::unauthorized()) }
+}
+
+/// A node may use its certificate without its connection, so its site is recovered here too.
+async fn recover_site(state: &Arc<ServerState>, user: &UserInfo) -> Result<(), Status> {
+    let extra = |name: &str| user.extra.get(name)?.first();
+    match (user.node_name(), extra(KEY_EXTRA), extra(UNIT_EXTRA)) {
+        (Some(node), Some(key), Some(unit)) => Box::pin(site_recovery::recover(state, node, key, unit)).await,
+        _ => Ok(()),
+    }
 }

@@ -142,6 +142,9 @@ async fn chain(
     let log = state.audit.as_ref();
     let entry =
         log.and_then(|log| audit::Entry::new(log, (&id, long_running), received, &user, &info, &parts));
+    if let Some(log) = log {
+        audit::record_action(log, &id, &user, &parts);
+    }
     let level = entry.as_ref().map_or(Level::None, audit::Entry::level);
     let call = Call {
         state: Arc::clone(&state),

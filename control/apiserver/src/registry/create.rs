@@ -10,6 +10,7 @@ use super::claims::Put;
 use super::{Registry, set_type};
 use crate::admission::Write;
 use crate::admission::{Operation, Review};
+use crate::delegations;
 use sampan_kinds::strategy::claims::Allocator;
 
 /// How often a generated name is tried anew when it is taken.
@@ -100,8 +101,14 @@ impl Registry {
         ] {
             meta::remove(object, field);
         }
-        meta::set(object, "creationTimestamp", time::format_seconds(write.cx.now));
-        meta::set(object, "uid", uuid::Uuid::new_v4().to_string());
+        let mut created = write.cx.now;
+        if delegations::is_adoption(write.user, &self.resource, object) {
+            let given = ObjectMeta::of(object).creation_timestamp().and_then(time::parse);
+            created = given.map_or(created, |given| given.min(created));
+        } else {
+            meta::set(object, "uid", uuid::Uuid::new_v4().to_string());
+        }
+        meta::set(object, "creationTimestamp", time::format_seconds(created));
         if self.strategy.has_generation() {
             meta::set_generation(object, 1);
         }

@@ -21,7 +21,7 @@ use tokio_util::task::TaskTracker;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::batched::Batched;
-use crate::auth::{self, KEY_EXTRA, UserInfo};
+use crate::auth::{self, KEY_EXTRA, UNIT_EXTRA, UserInfo};
 use crate::body::Body;
 use crate::filters::{self, Caller};
 use crate::memory::{AcceptQueue, Client, Sizes};
@@ -256,6 +256,9 @@ pub fn certificate_user(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
     if MACHINES.iter().any(|group| user.in_group(group)) {
         let digest = Sha256::digest(certificate.public_key().raw);
         user.extra.insert(KEY_EXTRA.to_owned(), vec![hex::encode(&digest)]);
+        if let Some(unit) = subject.iter_organizational_unit().next().and_then(|unit| unit.as_str().ok()) {
+            user.extra.insert(UNIT_EXTRA.to_owned(), vec![unit.to_owned()]);
+        }
     }
     Some(user)
 }

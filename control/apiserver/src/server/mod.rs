@@ -34,7 +34,7 @@ use crate::encryption::{self, EncryptionError, EncryptionSettings};
 use crate::flow::Flows;
 use crate::memory::Memory;
 use crate::metrics;
-use crate::nodes::NodeConnector;
+use crate::nodes::{NodeConnector, PodDeleter};
 use crate::objects::ObjectReader;
 use crate::oidc::{Oidc, OidcSettings};
 use crate::openapi::Documents;
@@ -124,6 +124,8 @@ pub struct Config {
     pub oidc: Option<OidcSettings>,
     /// How nodes are reached, for logs.
     pub nodes: Option<Arc<dyn NodeConnector>>,
+    /// Deletes pods if `storage` is a copy.
+    pub pod_deleter: Option<Arc<dyn PodDeleter>>,
     /// Looks up the platforms of images, to refuse pods whose containers cannot run together.
     pub is_wasm: Option<IsWasm>,
     /// `host:port` by which clients reach us.
@@ -173,6 +175,7 @@ impl Config {
             encryption: None,
             oidc: None,
             nodes: None,
+            pod_deleter: None,
             is_wasm: None,
             advertise: advertise.into(),
             present_address: None,
@@ -267,6 +270,7 @@ impl ApiServer {
                 oidc,
                 audit,
                 nodes,
+                pod_deleter: config.pod_deleter,
                 summaries: Default::default(),
                 documents: Documents::new(config.budget.capacity() / 6),
                 memory: Arc::new(Memory::new(config.budget)),
@@ -304,6 +308,17 @@ impl ApiServer {
     /// The server as a tower service, for a user of this process: give it to `kube::Client::new`.
     pub fn service(&self, user: UserInfo) -> LocalService {
         LocalService::new(Arc::clone(&self.state), user)
+    }
+
+    /// Gives a node the site that its certificate states in the organizational `unit`, if the database is older than that
+    /// certificate. It must succeed before the node's connection is served. `key` is the node's, in hexadecimal digits.
+    pub fn recover_site<'a>(
+        &'a self,
+        node: &'a str,
+        key: &'a str,
+        unit: &'a str,
+    ) -> BoxFuture<'a, Result<(), sampan_api::status::Status>> {
+        Box::pin(crate::site_recovery::recover(&self.state, node, key, unit))
     }
 
     /// Says which nodes may send pod traffic to which.

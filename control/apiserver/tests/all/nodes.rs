@@ -56,6 +56,38 @@ async fn a_node_reads_what_its_own_pods_name() {
 }
 
 #[tokio::test]
+async fn a_node_gets_its_own_delegations_and_what_they_name() {
+    let (c, n1, n2) = two_nodes().await;
+    let (all, own) = ("/apis/sampan.dev/v1/delegations", "/apis/sampan.dev/v1/delegations/uid.n1");
+    let delegation = json!({
+        "apiVersion": "sampan.dev/v1", "kind": "Delegation",
+        "metadata": {"name": "uid.n1", "labels": {"sampan.dev/node": "n1"}},
+        "spec": {"nodeName": "n1", "workload": {"namespace": "default"}, "references": ["secrets/next"]},
+    });
+    c.post(SECRETS, &json!({"metadata": {"name": "next"}})).await.expect(201);
+    n1.post(all, &delegation).await.refusal(403, "Forbidden");
+    c.post(all, &delegation).await.expect(201);
+
+    let of_n1 = format!("{all}?labelSelector=sampan.dev%2Fnode%3Dn1");
+    assert_eq!(n1.get(all).await.expect(200)["items"][0]["metadata"]["name"], "uid.n1");
+    assert_eq!(n2.get(&of_n1).await.expect(200)["items"], json!([]));
+    n2.get(own).await.refusal(403, "Forbidden");
+    n1.get(&format!("{SECRETS}/next")).await.expect(200);
+    n2.get(&format!("{SECRETS}/next")).await.refusal(403, "Forbidden");
+
+    let (kind, status) = ("merge-patch", format!("{own}/status"));
+    let greedy = json!({"spec": {"references": ["secrets/s2"]}, "status": {"heldGeneration": 2}});
+    n2.patch(&status, kind, &greedy).await.refusal(403, "Forbidden");
+    n1.patch(own, kind, &greedy).await.refusal(403, "Forbidden");
+    let patched = n1.patch(&status, kind, &greedy).await.expect(200);
+    assert_eq!((&patched["spec"], &patched["status"]), (&delegation["spec"], &greedy["status"]));
+
+    c.delete(own, &json!({})).await.expect(200);
+    c.get(all).await.expect(200);
+    n1.get(&format!("{SECRETS}/next")).await.refusal(403, "Forbidden");
+}
+
+#[tokio::test]
 async fn a_new_node_is_tainted_and_its_repeated_owner_is_removed() {
     let c = cluster().await;
     let owner = json!({"apiVersion": "a.b/v1", "kind": "X", "name": "x", "uid": "u", "controller": true});

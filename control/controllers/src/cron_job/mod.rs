@@ -4,6 +4,7 @@
 //! A job's name follows from its time, so that none is started twice, and however many times were missed, only the
 //! last is made up for. That includes the times at which all nodes for its pods were [`offline`].
 
+pub(crate) mod alone;
 mod offline;
 mod plan;
 #[cfg(test)]
@@ -28,8 +29,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ownership::{controller_key, controller_of, controller_reference};
 use crate::pod_control::{Expectations, reference};
+use crate::stand_in::StandIns;
 use crate::{ControllerError, api_message, is_namespace_terminating};
-use plan::{Observed, Plan, SCHEDULED, plan, started};
+use plan::{NODE_OFFLINE, Observed, Plan, plan, started};
+
+pub(crate) use plan::{SCHEDULED, is_scheduled};
 
 /// How many cron jobs are worked on at the same time.
 const WORKERS: usize = 4;
@@ -37,6 +41,7 @@ const WORKERS: usize = 4;
 const CACHE_SYNC_RETRY: Duration = Duration::from_secs(1);
 
 struct Controller {
+    stand_ins: StandIns,
     clock: sampan_clock::Clock,
     client: kube::Client,
     recorder: Recorder,
@@ -52,6 +57,7 @@ struct Controller {
 /// Adds the controller's handlers; the future is the controller. Must be called inside a tokio runtime.
 pub(crate) fn run(
     client: kube::Client,
+    stand_ins: StandIns,
     informers: &mut SharedInformers,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
@@ -66,6 +72,7 @@ pub(crate) fn run(
         clock: sampan_clock::Clock::default(),
         recorder: Recorder::new(client.clone(), "cronjob-controller", ""),
         client,
+        stand_ins,
         cron_jobs: informers.reader(),
         jobs: informers.reader(),
         nodes: informers.reader(),
@@ -91,6 +98,7 @@ pub(crate) fn run(
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let _turn = self.stand_ins.turn(&key.namespace).await;
         let Some(cron_job) = self.cron_jobs.get(&key) else {
             self.expectations.forget(&key);
             self.made.lock().remove(&key);
@@ -105,8 +113,13 @@ impl Controller {
         let jobs = self.jobs.owned_by(cron_job.metadata.uid.as_deref().unwrap_or_default());
         let namespace = self.namespaces.get(&ObjectKey::new("", &key.namespace));
         let site = namespace.as_ref().and_then(|namespace| site_of(namespace.metadata.labels.as_ref()));
-        let nodes = &self.nodes.list();
-        let plan = plan(Observed { cron_job: &cron_job, jobs, nodes, site, clock: self.clock.read() });
+        let runner = self.stand_ins.runner(&cron_job.metadata);
+        let nodes = &runner.clone().map_or_else(|| self.nodes.list(), |node| vec![node]);
+        let mut plan = plan(Observed { cron_job: &cron_job, jobs, nodes, site, clock: self.clock.read() });
+        if runner.is_some() {
+            // That node starts the jobs itself, so nothing is missed.
+            plan.notices.retain(|notice| notice.reason != NODE_OFFLINE);
+        }
         let again = plan.again;
         self.act(&key, &cron_job, plan).await?;
         Ok(again.map_or(Next::Wait, Next::After))
@@ -213,7 +226,7 @@ impl Controller {
 }
 
 /// The job of a time.
-fn new_job(cron_job: &CronJob, due: Timestamp) -> Option<Job> {
+pub(crate) fn new_job(cron_job: &CronJob, due: Timestamp) -> Option<Job> {
     let template = &cron_job.spec.as_ref()?.job_template;
     let meta = template.metadata.clone().unwrap_or_default();
     let mut annotations = meta.annotations.unwrap_or_default();

@@ -3,41 +3,24 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::CronJob;
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use k8s_openapi::api::core::v1::Node;
 use sampan_api::sites::site_of;
-use sampan_scheduler::cache::{Cache, NodeInfo};
-use sampan_scheduler::framework::FilterPlugin as _;
-use sampan_scheduler::plugins::{NodeAffinity, SiteRule, tolerates_taint};
-use sampan_scheduler::pod::PodInfo;
+use sampan_scheduler::plugins::SiteRule;
 
 use crate::node_lifecycle::plan::is_offline;
-
-/// The prefix of the taints for a node's passing states.
-const STATE_TAINTS: &str = "node.kubernetes.io/";
+use crate::placement;
 
 /// The name of one of the nodes on which a cron job's pods may run, if all of them are offline. `site` is the site to which
 /// its namespace is bound.
 pub(super) fn awaited_node(cron_job: &CronJob, site: Option<&str>, nodes: &[Arc<Node>]) -> Option<String> {
     let spec = cron_job.spec.as_ref()?.job_template.spec.as_ref()?.template.spec.as_ref()?;
-    let pod = PodInfo::new(Arc::new(Pod { spec: Some(spec.clone()), ..Pod::default() }.into()));
-    let (affinity, nothing) = (NodeAffinity::default(), Cache::default());
-    let selects = affinity.prepare(&pod, &nothing).ok()?;
     let sites = SiteRule::new(site, Some(spec));
-    let repels = |taint: &Taint| {
-        taint.effect != "PreferNoSchedule"
-            && !taint.key.starts_with(STATE_TAINTS)
-            && !spec.tolerations.iter().flatten().any(|toleration| tolerates_taint(toleration, taint))
-    };
-    let fits = |node: &&Arc<Node>| match spec.node_name.as_ref().filter(|name| !name.is_empty()) {
-        Some(name) => node.metadata.name.as_ref() == Some(name),
-        None => {
-            sites.check(site_of(node.metadata.labels.as_ref())).is_ok()
-                && !node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(repels)
-                && selects.as_ref().is_none_or(|selects| selects(&NodeInfo::new(Arc::clone(node))).is_ok())
-        }
-    };
-    let awaited = nodes.iter().filter(|node| is_offline(node)).find(fits)?;
-    let is_any_online = nodes.iter().filter(|node| !is_offline(node)).any(|node| fits(&node));
+    let is_named = spec.node_name.as_ref().is_some_and(|name| !name.is_empty());
+    let allowed =
+        nodes.iter().filter(|node| is_named || sites.check(site_of(node.metadata.labels.as_ref())).is_ok());
+    let fitting = placement::fitting(spec, allowed);
+    let awaited = fitting.iter().find(|node| is_offline(node))?;
+    let is_any_online = fitting.iter().any(|node| !is_offline(node));
     awaited.metadata.name.clone().filter(|_| !is_any_online)
 }
 

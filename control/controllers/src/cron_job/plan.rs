@@ -16,7 +16,10 @@ use super::offline::awaited_node;
 use crate::pod_control::reference;
 
 /// The annotation of a job with the time that it was started for.
-pub(super) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+pub(crate) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+
+/// The reason of the event for a time at which no job starts because its nodes are offline.
+pub(super) const NODE_OFFLINE: &str = "NodeOffline";
 
 /// Timers stand still while a machine sleeps: how soon to look at the clock again.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -75,7 +78,7 @@ impl Plan {
 }
 
 /// Whether a job was started by the schedule, not by people (`kubectl create job --from`).
-fn is_scheduled(job: &Job) -> bool {
+pub(crate) fn is_scheduled(job: &Job) -> bool {
     job.metadata.annotations.as_ref().is_some_and(|notes| notes.contains_key(SCHEDULED))
 }
 
@@ -209,7 +212,7 @@ fn start(observed: &Observed<'_>, spec: &CronJobSpec, status: &mut CronJobStatus
     plan.again = until(schedule.next(due, &zone), now);
     if let Some(node) = awaited_node(cron_job, *site, nodes) {
         let text = format!("Not starting job because node {node} is offline and no other can run its pods");
-        return plan.event(true, "NodeOffline", text);
+        return plan.event(true, NODE_OFFLINE, text);
     }
     let missed = std::iter::successors(schedule.next(earliest, &zone), |at| schedule.next(*at, &zone));
     if missed.take_while(|at| *at <= now).take(MANY_MISSED + 1).count() > MANY_MISSED {

@@ -3,6 +3,7 @@
 //! Flow: a change of a set, of one of its pods or of a node → the newest [`crate::history`] → [`plan`] (pure) →
 //! `act`. Pods are meant for one node each; that they are bound to it is the scheduler's work.
 
+pub(crate) mod alone;
 mod placement;
 mod plan;
 #[cfg(test)]
@@ -29,8 +30,10 @@ use crate::image_gate::{ImageGate, Update};
 use crate::node_lifecycle::plan::is_offline;
 use crate::ownership::{affected_owners, claim_all, selector};
 use crate::pod_control::{Expectations, Owner, PodControl};
+use crate::stand_in::StandIns;
 use crate::{pods, site_rules};
-use placement::{for_node, template_pod};
+use placement::template_pod;
+pub(crate) use placement::{for_node, target};
 use plan::{Failures, Observed, Plan, has_hash, plan, stops_pods_first};
 
 /// How many sets are worked on at the same time.
@@ -41,6 +44,7 @@ const CACHE_SYNC_RETRY: Duration = Duration::from_secs(1);
 impl Owner for DaemonSet {}
 
 struct Controller {
+    stand_ins: StandIns,
     client: kube::Client,
     recorder: Recorder,
     sets: Reader<DaemonSet>,
@@ -57,6 +61,7 @@ struct Controller {
 /// Adds the controller's handlers; the future is the controller. Must be called inside a tokio runtime.
 pub(crate) fn run(
     client: kube::Client,
+    stand_ins: StandIns,
     informers: &mut SharedInformers,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
@@ -85,10 +90,12 @@ pub(crate) fn run(
                 .for_each(|set| sender.add(ObjectKey::of(set.as_ref())));
         }
     });
+    StandIns::follow::<DaemonSet>(informers, &queue);
     let controller = Arc::new(Controller {
         recorder: Recorder::new(client.clone(), "daemonset-controller", ""),
-        images: ImageGate::new(client.clone(), informers),
+        images: ImageGate::new(client.clone(), stand_ins.clone(), informers),
         client,
+        stand_ins,
         sets: informers.reader(),
         pods: informers.reader(),
         nodes: informers.reader(),
@@ -122,6 +129,7 @@ fn has_same_eligibility(old: &Node, new: &Node) -> bool {
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let _turn = self.stand_ins.turn(&key.namespace).await;
         let current = self.expectations.owner_is_current(&key, &self.sets)
             && self.expectations.pods_are_current(&self.client, &key, &self.pods).await?;
         let Some(set) = self.sets.get(&key) else {

@@ -63,7 +63,7 @@ pub(super) fn template_pod(set: &DaemonSet, hash: &str) -> Option<Pod> {
     })
 }
 
-fn tolerate(spec: &mut PodSpec) {
+pub(super) fn tolerate(spec: &mut PodSpec) {
     let network = (spec.host_network == Some(true)).then_some(&TOLERATED_BY_HOST_NETWORK);
     let tolerations = spec.tolerations.get_or_insert_default();
     for (key, effect) in TOLERATED.iter().chain(network) {
@@ -107,7 +107,7 @@ fn eligibility(pod: &PodInfo, node: &Arc<Node>, nothing: &Cache) -> Eligibility 
 }
 
 /// The pod for one node: the scheduler finds no other.
-pub(super) fn for_node(pod: &Pod, node: &str) -> Pod {
+pub(crate) fn for_node(pod: &Pod, node: &str) -> Pod {
     let mut pod = pod.clone();
     let only = NodeSelectorRequirement {
         key: NODE_NAME.to_owned(),
@@ -129,7 +129,7 @@ pub(super) fn for_node(pod: &Pod, node: &str) -> Pod {
 }
 
 /// The node that a daemon's pod is on or meant for.
-pub(super) fn target(pod: &CachedPod) -> Option<&str> {
+pub(crate) fn target(pod: &CachedPod) -> Option<&str> {
     let spec = pod.spec.as_ref()?;
     if let Some(node) = spec.node_name.as_deref().filter(|node| !node.is_empty()) {
         return Some(node);

@@ -5,6 +5,7 @@
 //! [`crate::replicas`], the controller decides nothing before its caches show what it wrote last.
 
 mod act;
+pub(crate) mod alone;
 mod limits;
 mod plan;
 mod scale;
@@ -31,6 +32,7 @@ use crate::ControllerError;
 use crate::image_gate::{self, ImageGate, Update, Waiting};
 use crate::ownership::{affected_owners, claim_all, controller_key, selector};
 use crate::pods;
+use crate::stand_in::StandIns;
 use limits::Limits;
 use plan::{Images, Observed, plan};
 
@@ -49,6 +51,7 @@ struct Pending {
 }
 
 struct Controller {
+    stand_ins: StandIns,
     clock: sampan_clock::Clock,
     client: kube::Client,
     recorder: Recorder,
@@ -62,6 +65,7 @@ struct Controller {
 /// Adds the controller's handlers; the future is the controller. Must be called inside a tokio runtime.
 pub(crate) fn run(
     client: kube::Client,
+    stand_ins: StandIns,
     informers: &mut SharedInformers,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
@@ -83,11 +87,13 @@ pub(crate) fn run(
             deployment.into_iter().for_each(|key| sender.add(key));
         }
     });
+    StandIns::follow::<Deployment>(informers, &queue);
     let controller = Arc::new(Controller {
         clock: sampan_clock::Clock::default(),
         recorder: Recorder::new(client.clone(), "deployment-controller", ""),
-        images: ImageGate::new(client.clone(), informers),
+        images: ImageGate::new(client.clone(), stand_ins.clone(), informers),
         client,
+        stand_ins,
         deployments: informers.reader(),
         sets: informers.reader(),
         pods: informers.reader(),
@@ -130,6 +136,7 @@ fn is_pull_result(change: &Change<CachedPod>) -> bool {
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let _turn = self.stand_ins.turn(&key.namespace).await;
         let current = self.is_current(&key).await?;
         let Some(deployment) = self.deployments.get(&key) else {
             self.pending.lock().remove(&key);

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 pub(crate) use sampan_readiness::template_hash as hash;
 
 /// The label that distinguishes the pods of a deployment's ReplicaSets.
-pub(super) const HASH_LABEL: &str = "pod-template-hash";
+pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 
 /// Whether two templates ask for the same pods; the label with the hash does not count.
 pub(super) fn same(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {

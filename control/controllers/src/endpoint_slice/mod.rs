@@ -11,5 +11,6 @@ pub mod plan;
 mod tests;
 
 pub(crate) use controller::run;
+pub use members::selects;
 pub use pack::Action;
 pub use plan::{Observed, plan};

@@ -19,6 +19,7 @@ use serde_json::json;
 
 use crate::api_message;
 use crate::pod_control::reference;
+use crate::stand_in::StandIns;
 pub(crate) use plan::report;
 use plan::{Successor, Verdict};
 
@@ -61,11 +62,12 @@ pub(crate) struct ImageGate {
     client: kube::Client,
     nodes: Reader<Node>,
     accounts: Reader<ServiceAccount>,
+    stand_ins: StandIns,
 }
 
 impl ImageGate {
-    pub(crate) fn new(client: kube::Client, informers: &mut SharedInformers) -> Self {
-        Self { client, nodes: informers.reader(), accounts: informers.reader() }
+    pub(crate) fn new(client: kube::Client, stand_ins: StandIns, informers: &mut SharedInformers) -> Self {
+        Self { client, nodes: informers.reader(), accounts: informers.reader(), stand_ins }
     }
 
     /// Waits until the caches are filled; false if they have ended before.
@@ -85,7 +87,8 @@ impl ImageGate {
         for pod in pods.iter().filter(|pod| crate::pods::is_active(pod)) {
             let update = update.as_ref().filter(|update| (update.replaces)(pod));
             let verdict = update.and_then(|update| self.decide(workload, update, pod));
-            if verdict.as_ref().is_some_and(|verdict| verdict.waits) {
+            let lacks_images = verdict.as_ref().is_some_and(|verdict| verdict.waits);
+            if lacks_images || (update.is_some() && self.lacks_share(workload, pod)) {
                 waiting.push(pod.as_ref());
             }
             let request = verdict.map(|verdict| verdict.request);
@@ -106,6 +109,17 @@ impl ImageGate {
             recorder.event(&reference(workload), EventType::Normal, "PullingImages", message);
         }
         waiting.into_iter().collect()
+    }
+
+    /// Whether a pod's node stands in for the workload, and does not hold the new template with its objects yet.
+    fn lacks_share<K: Watched>(&self, workload: &K, pod: &CachedPod) -> bool {
+        let name = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
+        crate::pods::phase(pod) == "Running"
+            && self.stand_ins.is_unprepared(workload.meta(), name)
+            && self
+                .nodes
+                .get(&ObjectKey::new("", name))
+                .is_some_and(|node| plan::applies(workload.meta(), &node))
     }
 
     fn decide<K: Watched>(&self, workload: &K, update: &Update<'_>, pod: &CachedPod) -> Option<Verdict> {

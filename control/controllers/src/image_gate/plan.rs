@@ -37,7 +37,7 @@ pub(super) struct Verdict {
 pub(super) fn applies(workload: &ObjectMeta, node: &Node) -> bool {
     let choice = workload.annotations.as_ref().and_then(|all| all.get(PULL_FIRST));
     let is_wanted = choice.and_then(|choice| choice.parse().ok()).unwrap_or_else(|| is_remote(node));
-    is_wanted && version(node).is_some_and(|version| version >= FIRST_VERSION)
+    is_wanted && crate::stand_in::sampan_version(node).is_some_and(|version| version >= FIRST_VERSION)
 }
 
 /// Whether a node is at a site, metered or autonomous.
@@ -47,13 +47,6 @@ fn is_remote(node: &Node) -> bool {
     sites::site_of(labels).is_some()
         || labels.is_some_and(|labels| labels.contains_key(LINK_LABEL))
         || autonomy.is_some_and(|text| text.parse() != Ok(Autonomy::For(Duration::ZERO)))
-}
-
-/// The major and minor version of sampan on a node, whose kubelet reports one like `v1.35.0+sampan.0.5.0`.
-fn version(node: &Node) -> Option<(u64, u64)> {
-    let (_, own) = node.status.as_ref()?.node_info.as_ref()?.kubelet_version.split_once("+sampan.")?;
-    let mut numbers = own.split('.').map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
 /// The last result that a pod's node has reported.

@@ -40,7 +40,13 @@ impl Controller {
         let mut missing = 0;
         if let Some(template) = job.spec.as_ref().map(|spec| &spec.template).filter(|_| plan.create.len() > 0)
         {
-            let changed = control.create(plan.create.len(), new_pods(job, template, &plan.create)).await;
+            let (make, runner) =
+                (new_pods(job, template, &plan.create), self.stand_ins.runner(&job.metadata));
+            let placed = |number: usize| match &runner {
+                Some(node) => Arc::new(crate::placement::pinned(&make(number), node)),
+                None => make(number),
+            };
+            let changed = control.create(plan.create.len(), placed).await;
             self.expectations.changed(key, &changed);
             missing = plan.create.len() - changed.made;
             refused = changed.refused.or(refused);
@@ -106,7 +112,7 @@ impl Controller {
 
 /// Takes the finalizer of jobs from a pod, if it still is at `version` where one is given. Returns what the API
 /// has now; nothing if the pod does not exist any more or has changed.
-pub(super) async fn release(
+pub(crate) async fn release(
     client: &kube::Client,
     pod: &CachedPod,
     version: Option<&str>,
@@ -126,7 +132,7 @@ pub(super) async fn release(
 }
 
 /// Makes the pods of a job by their numbers.
-fn new_pods<'a>(
+pub(super) fn new_pods<'a>(
     job: &'a Job,
     template: &PodTemplateSpec,
     create: &'a Create,
@@ -203,7 +209,7 @@ pub(super) fn for_part(job: &Job, pod: &Pod, part: IndexedPod) -> Pod {
 }
 
 /// A merge patch that writes a status whole: what is not set is taken away.
-fn to_patch(status: &JobStatus) -> Value {
+pub(crate) fn to_patch(status: &JobStatus) -> Value {
     let uncounted = status.uncounted_terminated_pods.as_ref();
     json!({
         "active": status.active,

@@ -6,6 +6,8 @@
 //! any more are removed.
 
 mod act;
+pub(crate) mod alone;
+mod deadline;
 mod plan;
 mod pod;
 mod policy;
@@ -30,8 +32,11 @@ use crate::ownership::{
     self, Claim, claim, controller_key, controller_of, controller_reference, may_adopt, release, selector,
 };
 use crate::pod_control::{Expectations, Owner};
+use crate::stand_in::StandIns;
 use plan::{Observed, plan};
-use pod::{FINALIZER, is_held};
+
+pub(crate) use act::{release as release_pod, to_patch};
+pub(crate) use pod::{FINALIZER, is_held};
 
 /// How many jobs are worked on at the same time.
 const WORKERS: usize = 8;
@@ -52,17 +57,20 @@ enum Task {
 impl Owner for Job {}
 
 struct Controller {
+    stand_ins: StandIns,
     clock: sampan_clock::Clock,
     client: kube::Client,
     recorder: Recorder,
     jobs: Reader<Job>,
     pods: Reader<CachedPod>,
     expectations: Expectations,
+    postponed: deadline::Postponed,
 }
 
 /// Adds the controller's handlers; the future is the controller. Must be called inside a tokio runtime.
 pub(crate) fn run(
     client: kube::Client,
+    stand_ins: StandIns,
     informers: &mut SharedInformers,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
@@ -84,9 +92,11 @@ pub(crate) fn run(
         clock: sampan_clock::Clock::default(),
         recorder: Recorder::new(client.clone(), "job-controller", ""),
         client,
+        stand_ins,
         jobs: informers.reader(),
         pods: informers.reader(),
         expectations: Expectations::default(),
+        postponed: deadline::Postponed::default(),
     });
     async move {
         if !(controller.jobs.synced().await && controller.pods.synced().await) {
@@ -136,10 +146,12 @@ fn is_managed_elsewhere(job: &Job) -> bool {
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let _turn = self.stand_ins.turn(&key.namespace).await;
         let current = self.expectations.owner_is_current(&key, &self.jobs)
             && self.expectations.pods_are_current(&self.client, &key, &self.pods).await?;
         let Some(job) = self.jobs.get(&key) else {
             self.expectations.forget(&key);
+            self.postponed.forget(&key);
             return Ok(Next::Wait);
         };
         if is_managed_elsewhere(&job) {
@@ -150,6 +162,12 @@ impl Controller {
         }
         let Some(pods) = self.claim(&key, &job).await? else { return Ok(Next::After(CACHE_SYNC_RETRY)) };
         let plan = plan(Observed { job: &job, pods, clock: self.clock.read() });
+        if deadline::is_exceeded(&job, plan.status.as_ref())
+            && let Some(node) = self.stand_ins.runner(&job.metadata)
+            && self.postponed.must_wait(&self.client, &key, &node).await
+        {
+            return Ok(Next::After(deadline::RETRY));
+        }
         let again = plan.again;
         self.act(&key, &job, plan).await?;
         Ok(again.map_or(Next::Wait, Next::After))
@@ -206,6 +224,7 @@ impl Controller {
 
     /// Takes the finalizer from a pod whose job does not exist any more.
     async fn free(&self, key: &ObjectKey) -> Result<Next, ControllerError> {
+        let _turn = self.stand_ins.turn(&key.namespace).await;
         let Some(pod) = self.pods.get(key).filter(|pod| is_held(pod)) else { return Ok(Next::Wait) };
         if job_of(&pod, &self.jobs).is_some() {
             return Ok(Next::Wait);

@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
 /// Whether a pod is held by the finalizer of jobs.
-pub(super) fn is_held(pod: &CachedPod) -> bool {
+pub(crate) fn is_held(pod: &CachedPod) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
 }
 

@@ -289,6 +289,21 @@ fn a_suspended_job_has_no_pods_and_its_time_begins_anew() {
 }
 
 #[test]
+fn a_deadline_counts_until_the_pods_end_and_not_until_that_is_reported() {
+    for (seconds, expected) in
+        [(50, end("Complete", "CompletionsReached")), (150, end("Failed", "DeadlineExceeded"))]
+    {
+        let mut world = World::new(json!({"completions": 1, "activeDeadlineSeconds": 100}));
+        world.settle();
+        world.now += SignedDuration::from_secs(seconds);
+        assert!(world.end(0, |_| true));
+        world.now += SignedDuration::from_secs(500);
+        world.settle();
+        assert_eq!(world.end_of_job(), expected);
+    }
+}
+
+#[test]
 fn a_job_that_has_ended_goes_after_its_time() {
     let mut world = World::new(json!({"completions": 1, "ttlSecondsAfterFinished": 30}));
     world.settle();

@@ -10,10 +10,12 @@ use sampan_client::CachedPod;
 use sampan_clock::Reading;
 
 use super::plan::PendingEvent;
-use super::pod::has_failed;
+use super::pod::{ended_at, has_failed};
 use super::policy::{self, Effect};
 use super::tally::{End, Tally};
 use crate::pods;
+
+const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 
 /// Why a job ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +28,10 @@ pub(super) struct Verdict {
 impl Verdict {
     fn failed(reason: &str, message: impl Into<String>) -> Self {
         Self { end: End::Failed, reason: reason.to_owned(), message: message.into() }
+    }
+
+    pub(super) fn is_late(&self) -> bool {
+        self.reason == DEADLINE_EXCEEDED
     }
 
     fn complete(reason: &str, message: impl Into<String>) -> Self {
@@ -63,11 +69,19 @@ pub(super) fn find(
     clock: &Reading,
 ) -> Option<Verdict> {
     let spec = job.spec.as_ref()?;
+    let enough = match spec.completions {
+        Some(completions) => tally.succeeded >= completions,
+        None => tally.succeeded > 0,
+    };
+    let is_complete = enough && active == 0;
     failed_by_policy(job, pods)
         .or_else(|| exhausted(spec, pods, tally))
         .or_else(|| {
             let late = deadline(spec, status, clock).is_some_and(|rest| rest.is_zero());
-            late.then(|| Verdict::failed("DeadlineExceeded", "Job was active longer than specified deadline"))
+            // A node may report the end of its pods long afterwards.
+            let was_in_time = is_complete && have_ended_in_time(spec, status, pods);
+            (late && !was_in_time)
+                .then(|| Verdict::failed(DEADLINE_EXCEEDED, "Job was active longer than specified deadline"))
         })
         .or_else(|| failed_by_indexes(spec, tally))
         .or_else(|| {
@@ -75,13 +89,14 @@ pub(super) fn find(
             Some(Verdict::complete("SuccessPolicy", format!("Matched rules at index {rule}")))
         })
         .or_else(|| {
-            let enough = match spec.completions {
-                Some(completions) => tally.succeeded >= completions,
-                None => tally.succeeded > 0,
-            };
             let text = "Reached expected number of succeeded pods";
-            (enough && active == 0).then(|| Verdict::complete("CompletionsReached", text))
+            is_complete.then(|| Verdict::complete("CompletionsReached", text))
         })
+}
+
+fn have_ended_in_time(spec: &JobSpec, status: &JobStatus, pods: &[Arc<CachedPod>]) -> bool {
+    let (Some(limit), Some(begun)) = (spec.active_deadline_seconds, &status.start_time) else { return true };
+    pods.iter().all(|pod| ended_at(pod).is_some_and(|end| end.duration_since(begun.0).as_secs() <= limit))
 }
 
 fn failed_by_policy(job: &Job, pods: &[Arc<CachedPod>]) -> Option<Verdict> {

@@ -15,11 +15,15 @@ use crate::endpoint_slice::members;
 /// A node with this label takes nothing from outside.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
+/// Whether a node takes nothing from outside.
+pub(super) fn is_excluded(node: &Node) -> bool {
+    node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED))
+}
+
 /// The addresses at which a node is reached from outside; none where it is excluded. External addresses
 /// come before the node's own.
 pub(super) fn addresses(node: &Node) -> Vec<String> {
-    let excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
-    let Some(status) = node.status.as_ref().filter(|_| !excluded) else { return Vec::new() };
+    let Some(status) = node.status.as_ref().filter(|_| !is_excluded(node)) else { return Vec::new() };
     let mut conditions = status.conditions.iter().flatten();
     if !conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True") {
         return Vec::new();

@@ -127,19 +127,23 @@ pub(super) fn assign(
     };
     let addresses: Vec<IpAddr> = members::families(service).into_iter().filter_map(of_family).collect();
     let with_endpoints = plan::nodes_with_endpoints(service, slices);
-    let can = |node: &&Arc<Node>| {
+    let is_serving = |node: &Node| {
         let name = node.metadata.name.as_deref().unwrap_or_default();
+        !plan::addresses(node).is_empty() && with_endpoints.as_ref().is_none_or(|names| names.contains(name))
+    };
+    let is_eligible = |node: &&Node| {
         // A node that runs without root gives its pods loopback addresses, and may not add addresses to its machine.
         let range = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_deref()).unwrap_or_default();
-        !plan::addresses(node).is_empty()
-            && !range.starts_with("127.")
-            && with_endpoints.as_ref().is_none_or(|names| names.contains(name))
+        // A site that seems down may only be cut off. Its nodes decide among themselves, as long as one of them is named.
+        let may_serve_offline = super::site(*node).is_some() && !plan::is_excluded(node);
+        !range.starts_with("127.") && (is_serving(node) || may_serve_offline)
     };
-    let mut able: Vec<&str> =
-        nodes.iter().filter(can).filter_map(|node| node.metadata.name.as_deref()).collect();
     // Services are spread over the nodes, and few of them move when a node comes or goes.
-    able.sort_by_key(|node| (Some(*node) != node_of(service), weight(&key, node)));
-    let node = able.first().filter(|_| !addresses.is_empty()).map(|node| (*node).to_owned());
+    let best = nodes.iter().map(Arc::as_ref).filter(is_eligible).min_by_key(|node| {
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        (!is_serving(node), Some(name) != node_of(service), weight(&key, name))
+    });
+    let node = best.filter(|_| !addresses.is_empty()).and_then(|node| node.metadata.name.clone());
     Assignment { addresses, node }
 }
 
@@ -206,6 +210,19 @@ mod tests {
         assert_eq!(assigned(&taken, &all, &without_root), ("192.0.2.10".into(), String::new()));
         let full = ["10", "11", "12"].map(|last| service(last, Some(&format!("192.0.2.{last}")), None));
         assert_eq!(assigned(&new, &full, &nodes), (String::new(), String::new()));
+    }
+
+    #[test]
+    fn a_site_that_is_cut_off_keeps_its_named_node() {
+        let at_site = |name: &str, ready: &str| {
+            let mut node = Arc::unwrap_or_clone(node(name, ready, "10.42.0.0/24"));
+            node.metadata.labels = Some([(sampan_api::sites::LABEL.to_owned(), "shop".to_owned())].into());
+            Arc::new(node)
+        };
+        for (named, b, expected) in [("a", "Unknown", "a"), ("b", "Unknown", "b"), ("a", "True", "b")] {
+            let nodes = [at_site("a", "Unknown"), at_site("b", b)];
+            assert_eq!(assigned(&service("one", Some("192.0.2.10"), Some(named)), &[], &nodes).1, expected);
+        }
     }
 
     #[test]

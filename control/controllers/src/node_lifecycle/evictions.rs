@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Node, ObjectReference, Taint};
+use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference, Taint};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
+use sampan_api::sites::site_of;
 use sampan_client::workqueue::{Next, run_workers};
 use sampan_client::{CachedPod, Change, EventType, ObjectKey, Reader, Recorder, SharedInformers, WorkQueue};
 use sampan_clock::{Clock, Reading};
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::eviction::{TolerationPeriod, autonomy_of, never_arrived, toleration_period_on, toleration_start};
 use super::plan::{OutageState, is_lost, is_outage, lost_since};
 use crate::ControllerError;
+use crate::stand_in::is_kept_by_its_site;
 
 /// Adds the handlers; the future evicts pods until `shutdown`.
 pub(super) fn run(
@@ -52,11 +54,13 @@ pub(super) fn run(
         config,
         nodes: informers.reader(),
         pods: informers.reader(),
+        namespaces: informers.reader(),
         clock: Clock::default(),
         outage: Mutex::default(),
     });
     async move {
-        if !(evictor.nodes.synced().await && evictor.pods.synced().await) {
+        if !(evictor.nodes.synced().await && evictor.pods.synced().await && evictor.namespaces.synced().await)
+        {
             return;
         }
         run_workers("taint-eviction", queue, 8, shutdown, move |key: ObjectKey| {
@@ -66,6 +70,9 @@ pub(super) fn run(
         .await;
     }
 }
+
+/// How soon a pod is looked at again that stays because its whole site is cut off.
+const SITE_RECHECK: Duration = Duration::from_secs(60);
 
 /// The taints that evict pods.
 fn no_execute_taints(node: &Node) -> impl Iterator<Item = &Taint> {
@@ -83,6 +90,7 @@ struct Evictor {
     config: super::NodeLifecycleConfig,
     nodes: Reader<Node>,
     pods: Reader<CachedPod>,
+    namespaces: Reader<Namespace>,
     clock: Clock,
     /// When an outage was seen last.
     outage: Mutex<Option<Instant>>,
@@ -119,7 +127,18 @@ impl Evictor {
             return Some(stay.max(least).saturating_sub(passed));
         }
         let left = stay.max(settled).saturating_sub(passed);
-        Some(if left.is_zero() { self.outage_left(node) } else { left })
+        if !left.is_zero() {
+            return Some(left);
+        }
+        let is_site_bound = self.namespaces.get(&ObjectKey::new("", ObjectKey::of(pod).namespace));
+        let is_site_bound = is_site_bound.is_some_and(|one| site_of(one.metadata.labels.as_ref()).is_some());
+        if is_site_bound
+            && !never_arrived(pod, node)
+            && is_kept_by_its_site(node, &self.nodes.list(), now.now())
+        {
+            return Some(SITE_RECHECK);
+        }
+        Some(self.outage_left(node))
     }
 
     /// How long the pods of a lost node stay because too many others were lost with it, or are back only

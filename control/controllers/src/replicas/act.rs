@@ -82,7 +82,7 @@ impl ActResult {
 }
 
 /// A pod of a set, as it is sent to the API.
-fn new_pod<K: Replicated>(set: &K, template: &PodTemplateSpec) -> Pod {
+pub(crate) fn new_pod<K: Replicated>(set: &K, template: &PodTemplateSpec) -> Pod {
     let meta = template.metadata.clone().unwrap_or_default();
     Pod {
         metadata: ObjectMeta {

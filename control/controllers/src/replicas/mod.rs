@@ -5,6 +5,7 @@
 //! watch never leads to too many pods.
 
 mod act;
+pub(crate) mod alone;
 mod plan;
 mod rank;
 mod status;
@@ -28,9 +29,11 @@ use crate::ControllerError;
 use crate::ownership::{self, controller_of};
 use crate::pod_control::{Expectations, Owner, PodControl};
 use crate::pods;
+use crate::stand_in::StandIns;
 use plan::{Observed, plan};
 use status::{Outcome, status};
 
+pub(crate) use act::new_pod;
 pub(crate) use plan::Spec;
 pub(crate) use rank::deletion_order;
 pub(crate) use status::Status;
@@ -54,6 +57,7 @@ pub(crate) trait Replicated: Owner + kube::Resource<Scope = NamespaceResourceSco
 }
 
 struct Controller<K> {
+    stand_ins: StandIns,
     client: kube::Client,
     sets: Reader<K>,
     pods: Reader<CachedPod>,
@@ -66,6 +70,7 @@ struct Controller<K> {
 /// Adds the controller's handlers; the future is the controller. Must be called inside a tokio runtime.
 pub(crate) fn run<K: Replicated>(
     client: kube::Client,
+    stand_ins: StandIns,
     informers: &mut SharedInformers,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
@@ -90,6 +95,7 @@ pub(crate) fn run<K: Replicated>(
     let controller = Arc::new(Controller {
         recorder: Recorder::new(client.clone(), K::COMPONENT, ""),
         client,
+        stand_ins,
         sets: informers.reader::<K>(),
         pods: informers.reader(),
         expectations: Expectations::default(),
@@ -148,6 +154,7 @@ fn has_more_headroom(change: &Change<ResourceQuota>) -> bool {
 
 impl<K: Replicated> Controller<K> {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let _turn = self.stand_ins.turn(&key.namespace).await;
         let current = self.expectations.pods_are_current(&self.client, &key, &self.pods).await?;
         let has_last_status = self.expectations.owner_is_current(&key, &self.sets);
         let Some(set) = self.sets.get(&key) else {
@@ -160,7 +167,7 @@ impl<K: Replicated> Controller<K> {
         let mut seen = self.pods.owned_by(uid);
         seen.extend(self.pods.without_controller(&key.namespace));
         let on_node = if seen.len() > spec.replicas { self.on_node(&set) } else { HashMap::new() };
-        let plan = plan(Observed {
+        let mut plan = plan(Observed {
             uid,
             deleting: set.meta().deletion_timestamp.is_some(),
             spec: &spec,
@@ -169,6 +176,10 @@ impl<K: Replicated> Controller<K> {
             on_node,
             now,
         });
+        let is_postponed = plan.create > 0 && self.stand_ins.awaits_rollback(set.meta());
+        if is_postponed {
+            plan.create = 0;
+        }
         if plan.create > 0 {
             // Before it is tried: room may be made meanwhile.
             self.lacking.lock().insert(key.clone());
@@ -196,7 +207,7 @@ impl<K: Replicated> Controller<K> {
         match done.error {
             Some(error) => Err(error),
             // The awaited change queues the set again; this is for the case that it never comes.
-            None if !current => Ok(Next::After(CACHE_SYNC_RETRY)),
+            None if !current || is_postponed => Ok(Next::After(CACHE_SYNC_RETRY)),
             None => Ok(next.map_or(Next::Wait, Next::After)),
         }
     }

@@ -4,6 +4,7 @@
 //! a write, if the Site differs. Nothing is requested from nodes. Until the cluster has a site, nothing is watched that
 //! other controllers do not watch anyway.
 
+mod claims;
 mod health;
 mod summary;
 #[cfg(test)]
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Namespace, Node};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, PostParams};
 use kube::{Resource, ResourceExt as _};
 use sampan_api::sites;
@@ -26,6 +27,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
+use claims::Storage;
 use health::Workloads;
 use summary::{Observed, summarize};
 
@@ -79,6 +81,17 @@ impl Triggers {
         informers.reader()
     }
 
+    fn follow_volumes(&self, informers: &mut SharedInformers) -> Reader<PersistentVolume> {
+        let triggers = self.clone();
+        informers.on_change(move |change: &Change<PersistentVolume>| {
+            let claim = sampan_volumes::volume::claim_ref(change.object());
+            let key =
+                ObjectKey::new("", claim.and_then(|claim| claim.namespace.as_deref()).unwrap_or_default());
+            triggers.namespaces.get(&key).iter().for_each(|namespace| triggers.labelled(&**namespace));
+        });
+        informers.reader()
+    }
+
     fn follow_pods(&self, informers: &mut SharedInformers) -> Reader<CachedPod> {
         let triggers = self.clone();
         informers.on_change(move |change: &Change<CachedPod>| {
@@ -107,6 +120,10 @@ pub(crate) fn run(
         daemon_sets: triggers.follow_namespaced::<DaemonSet>(informers),
         pods: triggers.follow_pods(informers),
     };
+    let storage = Storage {
+        claims: triggers.follow_namespaced::<PersistentVolumeClaim>(informers),
+        volumes: triggers.follow_volumes(informers),
+    };
     let stop = shutdown.clone();
     let controller = async move {
         let api = Api::<DynamicObject>::all_with(client.clone(), &resource("Site", "sites"));
@@ -120,10 +137,10 @@ pub(crate) fn run(
             (watch_sites(&api, &triggers, &stop), watch_releases(client, &triggers, &stop));
         let Triggers { queue, nodes, namespaces } = triggers;
         let is_synced = nodes.synced().await && namespaces.synced().await && workloads.synced().await;
-        if !(is_synced && sites.synced().await && releases.synced().await) {
+        if !(is_synced && storage.synced().await && sites.synced().await && releases.synced().await) {
             return;
         }
-        let view = Arc::new(SiteView { api, sites, releases, nodes, namespaces, workloads });
+        let view = Arc::new(SiteView { api, sites, releases, nodes, namespaces, workloads, storage });
         run_workers("site-view", queue, WORKERS, stop, move |site: String| {
             let view = view.clone();
             async move { view.reconcile(&site).await }
@@ -173,6 +190,7 @@ struct SiteView {
     nodes: Reader<Node>,
     namespaces: Reader<Namespace>,
     workloads: Workloads,
+    storage: Storage,
 }
 
 impl SiteView {
@@ -210,7 +228,9 @@ impl SiteView {
         };
         let now = Timestamp::now();
         let before = held.as_ref().and_then(|held| held.data.get("status")).unwrap_or(&Value::Null);
-        let observed = Observed { nodes: &nodes, namespace, releases: &releases, problems, before, now };
+        let stranded = self.storage.stranded(&nodes, &namespaces);
+        let observed =
+            Observed { nodes: &nodes, namespace, releases: &releases, problems, stranded, before, now };
         let summary = summarize(&observed);
         let mut wanted =
             held.as_deref().cloned().unwrap_or_else(|| DynamicObject::new(site, &resource("Site", "sites")));

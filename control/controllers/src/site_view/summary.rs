@@ -25,6 +25,8 @@ use crate::node_lifecycle::plan::{lost_since, readiness};
 const MONTH_BYTES: &str = "sampan.dev/month-bytes";
 const MONTH_BEGINS: &str = "sampan.dev/month-begins";
 const MONTH_CAP: &str = "sampan.dev/month-cap";
+/// What precedes a Release's name in the annotation with the version by which a site is ahead of a restored database.
+const AHEAD_PREFIX: &str = "ahead.sampan.dev/";
 /// The label that every namespace has, which says nothing about its site.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 /// The longest message, in characters.
@@ -38,6 +40,8 @@ pub(super) struct Observed<'a> {
     /// Its SiteReleases, after [`trim_release`].
     pub(super) releases: &'a [Arc<DynamicObject>],
     pub(super) problems: Vec<Problem>,
+    /// The message about a claim whose volume is on a machine that is gone.
+    pub(super) stranded: Option<String>,
     /// The Site's status so far.
     pub(super) before: &'a Value,
     pub(super) now: Timestamp,
@@ -77,9 +81,17 @@ pub(super) fn summarize(observed: &Observed<'_>) -> Summary {
         nodes.iter().filter(|node| month(node, now).is_some()).filter_map(|node| data_cap(node)).max();
     let failure = observed.releases.iter().find_map(|release| failure(release));
     let pressure = nodes.iter().find_map(|node| pressure(node));
-    let message = [clone, cause.clone(), failure, pressure, data_cap.map(|(_, text)| text.to_owned())]
-        .into_iter()
-        .flatten();
+    let message = [
+        clone,
+        ahead(observed),
+        observed.stranded.clone(),
+        cause.clone(),
+        failure,
+        pressure,
+        data_cap.map(|(_, text)| text.to_owned()),
+    ]
+    .into_iter()
+    .flatten();
     let months: Vec<(u64, Timestamp)> = nodes.iter().filter_map(|node| month(node, now)).collect();
     let bytes = months.iter().map(|(bytes, _)| *bytes).reduce(u64::saturating_add);
     let versions: BTreeSet<&str> = nodes.iter().filter_map(|node| sampan_version(node)).collect();
@@ -218,6 +230,19 @@ fn failure(release: &DynamicObject) -> Option<String> {
     Some(format!("{}:{version} failed: {why}", release.name_any()))
 }
 
+/// Why the site's nodes are refused after a restore, and the way on. The Release may be newer than the backup too.
+fn ahead(observed: &Observed<'_>) -> Option<String> {
+    let namespace = observed.namespace?;
+    let mut annotations = namespace.annotations().iter();
+    let (release, version) =
+        annotations.find_map(|(name, value)| Some((name.strip_prefix(AHEAD_PREFIX)?, value)))?;
+    Some(format!(
+        "it runs {release}:{version}, which is ahead of the restored database: apply that bundle or a newer one, or let \
+         it go back with 'kubectl annotate namespace {} downgrade.sampan.dev/{release}={version}'",
+        namespace.name_any()
+    ))
+}
+
 /// The updates that are in progress or have failed, and what keeps updates away.
 fn updates<'a>(observed: &Observed<'a>) -> impl Iterator<Item = String> + use<'a> {
     let of_release = |release: &Arc<DynamicObject>| {
@@ -228,7 +253,8 @@ fn updates<'a>(observed: &Observed<'a>) -> impl Iterator<Item = String> + use<'a
     let annotations = observed.namespace.into_iter().flat_map(|namespace| namespace.annotations());
     let restrictions = annotations.filter_map(|(name, value)| match name.strip_prefix(PIN_PREFIX) {
         Some(release) => Some(format!("{release}:{value} Pinned")),
-        None => (name == HOLD && value != "false").then(|| "Held".to_owned()),
+        None if name == HOLD => (value != "false").then(|| "Held".to_owned()),
+        None => name.strip_prefix(AHEAD_PREFIX).map(|release| format!("{release}:{value} Ahead")),
     });
     observed.releases.iter().filter_map(of_release).chain(restrictions)
 }

@@ -21,7 +21,15 @@ fn node(ready: &str, version: &str, annotations: Value) -> Arc<Node> {
 
 fn observed(nodes: &[Arc<Node>]) -> Observed<'_> {
     let now = "2026-03-14T00:00:00Z".parse().unwrap();
-    Observed { nodes, namespace: None, releases: &[], problems: Vec::new(), before: &Value::Null, now }
+    Observed {
+        nodes,
+        namespace: None,
+        releases: &[],
+        problems: Vec::new(),
+        stranded: None,
+        before: &Value::Null,
+        now,
+    }
 }
 
 #[test]

@@ -63,7 +63,14 @@ impl Controller {
         }
         let mut refused = None;
         if !plan.create.is_empty() {
-            let pods: Vec<Arc<Pod>> = plan.create.into_iter().map(Arc::new).collect();
+            let placed = |pod: Pod| {
+                let number = super::identity::ordinal(set, &pod.clone().into());
+                match number.and_then(|number| self.stand_ins.holder(&set.metadata, number)) {
+                    Some(node) => Arc::new(crate::placement::pinned(&pod, &node)),
+                    None => Arc::new(pod),
+                }
+            };
+            let pods: Vec<Arc<Pod>> = plan.create.into_iter().map(placed).collect();
             let changed =
                 control.create(pods.len(), |number| pods.get(number).cloned().unwrap_or_default()).await;
             self.expectations.changed(key, &changed);

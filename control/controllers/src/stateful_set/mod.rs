@@ -3,6 +3,7 @@
 //! Flow: a change of a set, of one of its pods or claims → the newest [`crate::history`] → [`plan`] (pure) → [`act`].
 
 mod act;
+pub(crate) mod alone;
 mod claims;
 mod identity;
 mod plan;
@@ -29,6 +30,7 @@ use crate::history::{HASH_LABEL, History, Synced, template_of};
 use crate::image_gate::{ImageGate, Update};
 use crate::ownership::{affected_owners, claim_all, selector};
 use crate::pod_control::{Expectations, PodControl};
+use crate::stand_in::StandIns;
 use claims::ClaimsByName;
 use identity::ordinal;
 use plan::{Observed, Revision, is_replaced, plan};
@@ -39,6 +41,7 @@ const WORKERS: usize = 8;
 const CACHE_SYNC_RETRY: Duration = Duration::from_secs(1);
 
 struct Controller {
+    stand_ins: StandIns,
     client: kube::Client,
     recorder: Recorder,
     sets: Reader<StatefulSet>,
@@ -54,6 +57,7 @@ struct Controller {
 /// Adds the controller's handlers; the future is the controller. Must be called inside a tokio runtime.
 pub(crate) fn run(
     client: kube::Client,
+    stand_ins: StandIns,
     informers: &mut SharedInformers,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
@@ -83,10 +87,12 @@ pub(crate) fn run(
             sets.for_each(|set| sender.add(ObjectKey::of(set.as_ref())));
         }
     });
+    StandIns::follow::<StatefulSet>(informers, &queue);
     let controller = Arc::new(Controller {
         recorder: Recorder::new(client.clone(), "statefulset-controller", ""),
-        images: ImageGate::new(client.clone(), informers),
+        images: ImageGate::new(client.clone(), stand_ins.clone(), informers),
         client,
+        stand_ins,
         sets: informers.reader(),
         pods: informers.reader(),
         claims: informers.reader(),
@@ -112,6 +118,7 @@ pub(crate) fn run(
 
 impl Controller {
     async fn reconcile(&self, key: ObjectKey) -> Result<Next, ControllerError> {
+        let _turn = self.stand_ins.turn(&key.namespace).await;
         let current = self.is_current(&key).await?;
         let Some(set) = self.sets.get(&key) else {
             self.expectations.forget(&key);

@@ -11,6 +11,7 @@ use http::Request;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, ListParams};
 use parking_lot::Mutex;
+use sampan_api::sites;
 use sampan_client::workqueue::Next;
 use sampan_client::{Change, EventType, ObjectKey, SharedInformers, WorkQueue};
 use sampan_volumes::directory::{self, Directory};
@@ -25,6 +26,8 @@ use crate::api_message;
 const LISTING_TIMEOUT: Duration = Duration::from_secs(45);
 /// The same for a node that is not ready, which may be gone for good.
 const OFFLINE_PATIENCE: Duration = Duration::from_secs(10);
+/// The same for a node that was refused after a restore. On a metered link it tries again only every 15 minutes.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The time limit for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a node that claims wait for is asked again, and before such a claim is looked at again.
@@ -127,6 +130,9 @@ impl Unclaimed {
         is_allowed: &(dyn Fn(&str) -> bool + Sync),
     ) -> SearchResult {
         let key = ObjectKey::of(claim);
+        if let Some(node) = self.returning_node(readers, &key) {
+            return SearchResult::Waiting(node);
+        }
         let mut asked: Vec<String> = matches(&self.listings.lock(), &key).map(|it| it.0.to_owned()).collect();
         asked.extend(self.listings.lock().contains_key(chosen).then(|| chosen.to_owned()));
         asked.dedup();
@@ -136,6 +142,23 @@ impl Unclaimed {
         }
         let listings = self.listings.lock();
         choose(&listings, &key, is_allowed, &|node| is_ready(readers, node), Instant::now())
+    }
+
+    /// A node that may have a claim's directory, and may not have noticed yet that its site has caught up after a restore.
+    fn returning_node(&self, readers: &Readers, claim: &ObjectKey) -> Option<String> {
+        let namespace = readers.namespaces.get(&ObjectKey::new("", claim.namespace.as_str()))?;
+        let site = sites::site_of(namespace.metadata.labels.as_ref())?;
+        let since = namespace.metadata.annotations.as_ref()?.get(sites::CAUGHT_UP)?.parse().ok()?;
+        if sampan_clock::elapsed(since, jiff::Timestamp::now()) >= RETURN_TIMEOUT
+            || self.node_of(claim).is_some()
+        {
+            return None;
+        }
+        let mut nodes = readers.nodes.list();
+        nodes.retain(|node| sites::site_of(node.metadata.labels.as_ref()) == Some(site));
+        let listings = self.listings.lock();
+        let mut names = nodes.iter().map(|node| ObjectKey::of(node.as_ref()).name);
+        names.find(|name| !matches!(listings.get(name), Some(Listing::Known(_))))
     }
 
     /// The node that has an unclaimed directory for a claim, as far as that is known.

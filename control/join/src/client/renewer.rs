@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use rand::RngExt;
-use sampan_pki::{Pki, not_after};
+use sampan_pki::{CertifiedSite, Pki, not_after};
 use sampan_util::error::chain;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -55,6 +55,8 @@ pub struct Renewer {
     install: Box<dyn Fn(Renewal) + Send + Sync>,
     /// The longest time between two checks.
     longest: Duration,
+    /// The node's site, as far as the machine knows it.
+    site: watch::Sender<Option<String>>,
 }
 
 impl Renewer {
@@ -67,7 +69,14 @@ impl Renewer {
         clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
         install: impl Fn(Renewal) + Send + Sync + 'static,
     ) -> Self {
-        Self { joined, from, addresses, clock, install: Box::new(install), longest: MAX_INTERVAL }
+        let site = watch::Sender::new(certified_site(&joined));
+        Self { joined, from, addresses, clock, install: Box::new(install), longest: MAX_INTERVAL, site }
+    }
+
+    /// The node's site, at first the one in its certificate. A change renews the certificate, which then has the site
+    /// that the servers know.
+    pub fn site(&self) -> watch::Sender<Option<String>> {
+        self.site.clone()
     }
 
     /// Checks less often, for a machine whose traffic costs money: each check takes a TLS handshake.
@@ -84,9 +93,11 @@ impl Renewer {
             RenewFrom::Servers(_) => watch::Sender::new(Default::default()).subscribe(),
         };
         let (mut jumps, mut retry) = (sampan_clock::Jumps::default(), INITIAL_RETRY);
+        let mut site = self.site.subscribe();
         loop {
-            if let Err(error) = self.check().await {
-                let why = chain(&error);
+            let checked = self.check().await;
+            if let Err(error) = &checked {
+                let why = chain(error);
                 if error.may_pass() {
                     tracing::debug!(why, "failed to check certificates; retrying later");
                 } else {
@@ -95,7 +106,9 @@ impl Renewer {
             }
             let mut pause = self.pause();
             // The server's clock may be set a moment after ours, and until then it issues certificates that are too old.
-            if is_due(&self.joined, &self.joined.client_pem, (self.clock)()).unwrap_or(false) {
+            let is_old = is_due(&self.joined, &self.joined.client_pem, (self.clock)()).unwrap_or(false);
+            // A server of version 0.5 states no site, however often it is asked.
+            if is_old || (checked.is_err() && self.has_moved()) {
                 pause = pause.min(retry);
                 retry = sampan_util::backoff::doubled(retry, Duration::MAX);
             } else {
@@ -105,6 +118,7 @@ impl Renewer {
                 () = tokio::time::sleep(pause) => {}
                 () = jumps.next() => retry = INITIAL_RETRY,
                 () = changed(&mut changes) => {}
+                () = changed(&mut site) => retry = INITIAL_RETRY,
                 () = shutdown.cancelled() => return,
             }
         }
@@ -116,6 +130,11 @@ impl Renewer {
             RenewFrom::Own(pki) => self.check_local(&pki),
             RenewFrom::Servers(servers) => self.check_servers(&servers()).await,
         }
+    }
+
+    /// Whether the certificate states another site than the node has.
+    fn has_moved(&self) -> bool {
+        *self.site.borrow() != certified_site(&self.joined)
     }
 
     fn check_local(&mut self, pki: &Pki) -> Result<bool, JoinError> {
@@ -140,7 +159,7 @@ impl Renewer {
 
     async fn check_servers(&mut self, servers: &[String]) -> Result<bool, JoinError> {
         let addresses = (self.addresses)();
-        if is_due(&self.joined, &self.joined.client_pem, (self.clock)())? {
+        if self.has_moved() || is_due(&self.joined, &self.joined.client_pem, (self.clock)())? {
             renew(&mut self.joined, servers, &addresses).await?;
             self.install_certificates();
             self.acknowledge(servers).await?;
@@ -197,6 +216,11 @@ impl Renewer {
         // So that machines which started together do not ask together.
         base.mul_f64(rand::rng().random_range(0.75..1.25))
     }
+}
+
+fn certified_site(joined: &Joined) -> Option<String> {
+    let site = joined.certificates.iter().find_map(|certificate| CertifiedSite::from_pem(&certificate.pem));
+    site.map(|site| site.name)
 }
 
 /// Waits for a change; for ever where there will be none.

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 
 use sampan_api::names::is_dns1123_subdomain;
 use sampan_api::status::Status;
-use sampan_pki::{ClientCertificate, MachineRole, PkiError};
+use sampan_pki::{CertifiedSite, ClientCertificate, MachineRole, PkiError};
 
 use super::admission::Candidate;
-use super::identities::{Applicant, Proof};
+use super::identities::{self, Applicant, Proof};
 use super::tokens::CachedValidity;
-use super::{Inner, authorities, members};
+use super::{Inner, authorities, members, sites};
 use crate::token::JoinToken;
 use crate::wire::{EnrollRequest, Membership, RenewRequest, RoleCertificate, Shared};
 use crate::{KeyId, key};
@@ -55,7 +55,8 @@ pub(super) async fn enroll(
     tracing::info!(name, roles = ?wanted.roles, token = token.id, key = %key, "a machine enrolled");
     let machine =
         Applicant { name: &name, roles: &wanted.roles, key, addresses: &wanted.addresses, holds: 0 };
-    let certificates = issue(inner, &machine, &wanted.request)?;
+    let site = certify_site(inner, &machine).await?;
+    let certificates = issue(inner, &machine, site.as_ref(), &wanted.request)?;
     membership(inner, &machine, certificates, shared).await
 }
 
@@ -77,8 +78,20 @@ pub(super) async fn renew(inner: &Inner, wanted: RenewRequest) -> Result<Members
     }
     let proof =
         if has_own_certificates(inner, &machine, &wanted.certificates) { Proof::Key } else { Proof::Known };
-    let certificates = issue(inner, &machine, &wanted.request)?;
-    inner.identities.admit(&machine, proof, inner.now()).await?;
+    let site = match shown_site(inner, &machine, &wanted.certificates) {
+        // The database is older than the machine's site, which the API server recovers at its next request. If the key
+        // were recorded without that site, it could get a central node's certificate by showing none.
+        Some(shown) if !sites::is_known(inner, machine.name, key, &shown).await? => {
+            let observed = inner.identities.observe(&machine).await?;
+            identities::plan(&machine, proof, &observed, inner.now())?;
+            Some(shown)
+        }
+        _ => {
+            inner.identities.admit(&machine, proof, inner.now()).await?;
+            certify_site(inner, &machine).await?
+        }
+    };
+    let certificates = issue(inner, &machine, site.as_ref(), &wanted.request)?;
     membership(inner, &machine, certificates, None).await
 }
 
@@ -116,20 +129,38 @@ fn check_name(name: &str) -> Result<(), Status> {
 
 /// Whether a machine shows, for each role, a machine's certificate of ours over its key and with its name.
 fn has_own_certificates(inner: &Inner, machine: &Applicant<'_>, shown: &[String]) -> bool {
-    machine.roles.iter().all(|role| {
-        let user = role.user(machine.name);
-        shown.iter().any(|pem| {
-            crate::client::certificate_subject(pem)
-                .is_some_and(|(name, key)| name == user && key == machine.key)
-                && inner.config.pki.has_signed(pem).unwrap_or(false)
-                && matches!(ClientCertificate::from_pem(pem), Ok(None))
-        })
-    })
+    machine.roles.iter().all(|role| shown.iter().any(|pem| is_own_certificate(inner, machine, *role, pem)))
 }
 
-fn issue(inner: &Inner, machine: &Applicant<'_>, request: &str) -> Result<Vec<RoleCertificate>, Status> {
+fn is_own_certificate(inner: &Inner, machine: &Applicant<'_>, role: MachineRole, pem: &str) -> bool {
+    crate::client::certificate_subject(pem)
+        .is_some_and(|(name, key)| name == role.user(machine.name) && key == machine.key)
+        && inner.config.pki.has_signed(pem).unwrap_or(false)
+        && matches!(ClientCertificate::from_pem(pem), Ok(None))
+}
+
+/// The site in the newest of a machine's own certificates among those that it shows.
+fn shown_site(inner: &Inner, machine: &Applicant<'_>, shown: &[String]) -> Option<CertifiedSite> {
+    let own = shown.iter().filter(|pem| is_own_certificate(inner, machine, MachineRole::Node, pem));
+    own.filter_map(|pem| CertifiedSite::from_pem(pem)).max_by_key(|site| site.serial)
+}
+
+/// The site for a machine's next certificate. A server's node has none there: the server has the whole database.
+async fn certify_site(inner: &Inner, machine: &Applicant<'_>) -> Result<Option<CertifiedSite>, Status> {
+    if machine.roles != [MachineRole::Node] {
+        return Ok(None);
+    }
+    Box::pin(sites::certify(inner, machine.name, machine.key)).await
+}
+
+fn issue(
+    inner: &Inner,
+    machine: &Applicant<'_>,
+    site: Option<&CertifiedSite>,
+    request: &str,
+) -> Result<Vec<RoleCertificate>, Status> {
     let issue = |role: &MachineRole| {
-        let pem = inner.config.pki.issue_machine(*role, machine.name, request).map_err(internal)?;
+        let pem = inner.config.pki.issue_machine_at(*role, machine.name, site, request).map_err(internal)?;
         Ok(RoleCertificate { role: *role, pem })
     };
     machine.roles.iter().map(issue).collect()

@@ -211,7 +211,9 @@ impl Identities {
             let mut changes = vec![records::put(&format!("{REMOVED}{owner}"), &removed)?];
             if record.get::<Identity>()?.is_some_and(|found| found.key == owner) {
                 changes.push(records::delete(&record.key));
-                changes.extend((role == MachineRole::Node).then(|| super::labels::delete(name)));
+                if role == MachineRole::Node {
+                    changes.extend([super::labels::delete(name), super::sites::forget_certified(name)]);
+                }
             }
             if self.records.change(vec![record.unchanged()], changes).await? {
                 return Ok(());

@@ -1,10 +1,13 @@
 //! The site of a machine that joins: its token names it, or gives the pattern by which it follows from the machine's name.
+//!
+//! Each certificate of a site's node states its site, so that a restored database learns it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use sampan_api::sites;
 use sampan_api::status::Status;
-use sampan_apiserver::ASSIGNED_LABELS;
+use sampan_apiserver::{ASSIGNED_LABELS, CERTIFIED_SITES, LABELS_APPLIED, SiteRecord};
+use sampan_pki::CertifiedSite;
 use sampan_store::{Compare, Op, RangeRequest};
 use serde::Deserialize;
 
@@ -25,6 +28,7 @@ const PAGE: usize = 64;
 #[serde(default)]
 struct Labelled {
     labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -35,7 +39,11 @@ struct Node {
 
 impl Labelled {
     fn is_at(&self, site: &str) -> bool {
-        sites::site_of(Some(&self.labels)) == Some(site)
+        self.site() == Some(site)
+    }
+
+    fn site(&self) -> Option<&str> {
+        sites::site_of(Some(&self.labels))
     }
 }
 
@@ -153,6 +161,58 @@ pub(super) async fn check_node(inner: &Inner, name: &str, site: &str) -> Result<
         "the Node {name:?} exists, but not at the site {site:?}; delete it ('kubectl delete node {name}'), or choose another --node-name"
     );
     Err(crate::RefusalCause::NameTaken.status(why))
+}
+
+/// The step that deletes the record of a name's certificates.
+pub(super) fn forget_certified(name: &str) -> Op {
+    records::delete(&format!("{CERTIFIED_SITES}{name}"))
+}
+
+async fn last_certified(inner: &Inner, name: &str) -> Result<Option<SiteRecord>, Status> {
+    inner.records.read_one(&format!("{CERTIFIED_SITES}{name}")).await?.get()
+}
+
+/// Whether the database knows this certificate of a machine. If not, it was restored from an older backup.
+pub(super) async fn is_known(
+    inner: &Inner,
+    name: &str,
+    key: KeyId,
+    certified: &CertifiedSite,
+) -> Result<bool, Status> {
+    Ok(last_certified(inner, name).await?.is_some_and(|record| record.covers(&key.to_string(), certified)))
+}
+
+/// Records and returns the site for the next certificate of a machine that owns its name; `None` for a central node.
+pub(super) async fn certify(inner: &Inner, name: &str, key: KeyId) -> Result<Option<CertifiedSite>, Status> {
+    let Some(site) = present_site(inner, name, key).await? else { return Ok(None) };
+    let serial = last_certified(inner, name).await?.map_or(0, |record| record.serial) + 1;
+    let certified = CertifiedSite { name: site, serial };
+    let record = SiteRecord::new(&key.to_string(), &certified);
+    inner
+        .records
+        .change(Vec::new(), vec![records::put(&format!("{CERTIFIED_SITES}{name}"), &record)?])
+        .await?;
+    Ok(Some(certified))
+}
+
+/// The site of a machine's Node, or the one with which it will register.
+async fn present_site(inner: &Inner, name: &str, key: KeyId) -> Result<Option<String>, Status> {
+    #[derive(Deserialize)]
+    struct Assigned {
+        key: KeyId,
+        labels: BTreeMap<String, String>,
+    }
+
+    // A Node that an EncryptionConfiguration covers cannot be read here.
+    let node = inner.records.read_one(&format!("{NODES}{name}")).await?.get::<Node>().ok().flatten();
+    if let Some(Node { metadata }) = node
+        && (metadata.site().is_some() || metadata.annotations.contains_key(LABELS_APPLIED))
+    {
+        return Ok(metadata.site().map(str::to_owned));
+    }
+    let assigned = inner.records.read_one(&format!("{ASSIGNED_LABELS}{name}")).await?.get::<Assigned>()?;
+    let labels = assigned.filter(|assigned| assigned.key == key).map(|assigned| assigned.labels);
+    Ok(sites::site_of(labels.as_ref()).map(str::to_owned))
 }
 
 #[cfg(test)]

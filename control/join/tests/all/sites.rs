@@ -1,6 +1,10 @@
 //! How a machine gets its site: from its token, from its name, or at its approval.
 
-use sampan_join::{Decision, KeyId, MachineRole, Member, Membership as _, TokenOptions, TokenRole};
+use sampan_join::{
+    AdminClient, Decision, Joined, KeyId, MachineRole, Member, Membership as _, TokenOptions, TokenRole,
+};
+use sampan_pki::CertifiedSite;
+use sampan_store::{Op, Storage as _, Txn};
 
 use crate::harness::{Cluster, cluster, new_token};
 
@@ -75,4 +79,33 @@ async fn a_site_that_cannot_be_enforced_is_refused() {
     assert!(
         token(&cluster, from_name("{site}")).await.unwrap_err().contains("\"old\" does not enforce sites")
     );
+}
+
+fn certified(joined: &Joined) -> Option<(String, u64)> {
+    CertifiedSite::from_pem(&joined.certificates[0].pem).map(|site| (site.name, site.serial))
+}
+
+#[tokio::test]
+async fn a_database_that_does_not_know_a_machine_learns_its_site_from_its_certificate() {
+    let cluster = cluster().await;
+    let machine = cluster.machine("gw", NODE, &token(&cluster, fixed("oslo")).await.unwrap());
+    let (mut joined, servers) = (machine.enroll().await.unwrap(), [cluster.url()]);
+    assert_eq!(certified(&joined), Some(("oslo".to_owned(), 1)));
+    let records = ["identities/node", "node-labels", "node-sites"].map(|kind| format!("/sampan/{kind}/gw"));
+    let success = records.iter().map(|key| Op::Delete { key: key.clone().into(), end: None }).collect();
+    cluster.storage.txn(Txn { success, ..Txn::default() }).await.unwrap();
+
+    // A renewal keeps the site, and does not make the key known without it.
+    sampan_join::renew(&mut joined, &servers, &[]).await.unwrap();
+    assert_eq!(certified(&joined), Some(("oslo".to_owned(), 1)));
+    assert_eq!(cluster.record(&records[0]).await, None);
+
+    // Any request with the certificate recovers the site, also one that is forbidden.
+    let identity = joined.identity(MachineRole::Node).unwrap();
+    let client = AdminClient::new(&cluster.url(), &cluster.pki.ca_pem(), &identity).unwrap();
+    client.tokens().await.unwrap_err();
+    assert_eq!(site_of(&cluster, "gw").await, "oslo");
+    sampan_join::renew(&mut joined, &servers, &[]).await.unwrap();
+    assert_eq!(certified(&joined), Some(("oslo".to_owned(), 2)));
+    cluster.admin().remove_node("gw").await.unwrap();
 }

@@ -88,7 +88,11 @@ fn node_affinity(affinity: &Value, path: &FieldPath, out: &mut Errors) {
 pub(super) fn change(volume: &Value, old: &Value) -> Vec<FieldError> {
     let mut out = spec(volume);
     let (new, before) = (member(volume, "spec"), member(old, "spec"));
-    if persistent::sources().any(|source| !same(member(new, source), member(before, source))) {
+    // `sampan node replace` gives a node's directories to its successor, with their paths and affinities.
+    let has_moved =
+        matches!((directory_node(old), directory_node(volume)), (Some(from), Some(to)) if from != to);
+    let mut fixed = persistent::sources().filter(|source| !(has_moved && *source == "hostPath"));
+    if fixed.any(|source| !same(member(new, source), member(before, source))) {
         let path = FieldPath::new("spec").child("persistentvolumesource");
         out.push(FieldError::forbidden(&path, "spec.persistentvolumesource is immutable after creation"));
     }
@@ -99,10 +103,15 @@ pub(super) fn change(volume: &Value, old: &Value) -> Vec<FieldError> {
         &mut out,
     );
     let affinity = walk(old, &["spec", "nodeAffinity"]);
-    if !affinity.is_null() {
+    if !affinity.is_null() && !has_moved {
         immutable(member(new, "nodeAffinity"), affinity, &FieldPath::new("nodeAffinity"), &mut out);
     }
     out
+}
+
+/// The node of a volume that the built-in provisioner has made.
+fn directory_node(volume: &Value) -> Option<&str> {
+    opt_text(walk(volume, &["metadata", "annotations"]), "local.path.provisioner/selected-node")
 }
 
 #[cfg(test)]

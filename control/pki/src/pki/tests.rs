@@ -184,7 +184,7 @@ fn expired_authorities_get_new_certificates_and_keep_their_keys() {
     let [server, client] = ["sampan-server-ca@30", "sampan-client-ca@30"].map(Authority::expired);
     let old = Authorities::from_identities(server.clone(), client.clone());
     write_authorities(&PemStore::directory(dir.path()).unwrap(), &old).unwrap();
-    let subject = Subject::Machine { user: "system:node:n1", group: groups::NODES };
+    let subject = Subject::Machine { user: "system:node:n1", group: groups::NODES, site: None };
     let signer = Authority::from_identity("client", client).unwrap();
     let machine = signer.issue(&subject, Timestamp::now(), CertificateLifetime::default().0).unwrap();
 

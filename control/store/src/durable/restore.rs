@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
@@ -191,6 +192,18 @@ fn lacks_room_for_log(config: &DurableConfig) -> std::io::Result<bool> {
     Ok(device.lacks(2 * config.segment_bytes as u64))
 }
 
+/// The revision beyond which a state that is restored now begins: the microseconds since 2026.
+///
+/// The snapshot's revision alone would give two restores the same revisions, and a node that resumes a watch from the
+/// first would miss changes of the second.
+fn revision_floor(now: SystemTime) -> u64 {
+    const EPOCH: Duration = Duration::from_secs(1_767_225_600);
+    /// Clients in JavaScript keep integers exact up to twice this value, whatever a wrong clock shows.
+    const MAX_FLOOR: u64 = 1 << 52;
+    let elapsed = now.duration_since(UNIX_EPOCH + EPOCH).unwrap_or_default();
+    u64::try_from(elapsed.as_micros()).unwrap_or(MAX_FLOOR).min(MAX_FLOOR)
+}
+
 /// Puts the new tables in place. A crash on the way leaves a directory that says that its tables
 /// are missing, with everything that it had set aside.
 fn replace(
@@ -200,7 +213,7 @@ fn replace(
     snapshot: &Header,
 ) -> Result<Opened, OpenError> {
     let unusable = |source| OpenError::io(&config.dir, source);
-    let mut position = Position::default();
+    let mut position = Position { revision: revision_floor(SystemTime::now()), ..Position::default() };
     position.restore(snapshot, tables.meta().position.keys);
     position.order.cluster = ClusterId::generate().map_err(unusable)?;
     // As if entries had led to this state and had been purged: a member that joins gets the state, and

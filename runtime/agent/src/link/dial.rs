@@ -1,5 +1,6 @@
 //! Opens a connection to a server that has a quorum.
 
+use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -19,6 +20,7 @@ const METERED_HEAD_START: Duration = Duration::from_secs(4);
 pub(super) async fn connect_to_any(
     endpoint: &Endpoint,
     known: &KnownServers,
+    directory: &Path,
 ) -> Result<Connection, UnusableServer> {
     let mut targets = known.order(|| getrandom::u32().unwrap_or(0)).into_iter();
     let mut dialling = FuturesUnordered::new();
@@ -28,7 +30,7 @@ pub(super) async fn connect_to_any(
         let next = targets.next();
         let more = next.is_some();
         if let Some(target) = next {
-            dialling.push(dial(endpoint, target));
+            dialling.push(dial(endpoint, target, directory));
         }
         let answered = if more {
             tokio::time::timeout(head_start, dialling.next()).await
@@ -37,6 +39,8 @@ pub(super) async fn connect_to_any(
         };
         match answered {
             Ok(Some(Ok(connection))) => return Ok(connection),
+            // All servers have the same database, and each handshake costs traffic.
+            Ok(Some(Err(error @ UnusableServer::Outdated(_)))) => return Err(error),
             // An error from a server that responded says more than one from an unreachable server.
             Ok(Some(Err(error))) if !error.is_unreachable() || last.is_unreachable() => last = error,
             Ok(Some(Err(_))) | Err(_) => {}
@@ -46,13 +50,15 @@ pub(super) async fn connect_to_any(
     }
 }
 
-/// Connects to a server and checks that it has a quorum.
+/// Connects to a server and checks that it has a quorum, and knows the versions that are recorded in `directory`.
 pub(super) async fn connect_with_quorum(
     endpoint: &Endpoint,
     target: &Target,
+    directory: &Path,
 ) -> Result<Connection, UnusableServer> {
     let connection = endpoint.connect(target).await?;
     if quorum_check::has_quorum(&connection).await {
+        crate::site_versions::report(&connection, directory).await?;
         return Ok(connection);
     }
     let server = connection.peer().name.clone();
@@ -63,8 +69,8 @@ pub(super) async fn connect_with_quorum(
     Err(UnusableServer::NoQuorum(server))
 }
 
-async fn dial(endpoint: &Endpoint, target: Target) -> Result<Connection, UnusableServer> {
-    let dialled = connect_with_quorum(endpoint, &target).await;
+async fn dial(endpoint: &Endpoint, target: Target, directory: &Path) -> Result<Connection, UnusableServer> {
+    let dialled = connect_with_quorum(endpoint, &target, directory).await;
     // A wrong key is not logged: another machine may have the address now, and next any server of the cluster is
     // accepted there.
     if let Err(error) = &dialled

@@ -65,7 +65,7 @@ impl LinkManager {
         loop {
             let tried = tokio::select! {
                 () = shutdown.cancelled() => return,
-                tried = connect_to_any(&self.config.endpoint, &self.known) => tried,
+                tried = connect_to_any(&self.config.endpoint, &self.known, &self.config.directory) => tried,
             };
             let pause = match tried {
                 Ok(connection) => {

@@ -19,12 +19,14 @@ use super::packed::Packed;
 const INGRESSES: &[u8] = b"/registry/networking.k8s.io/ingresses/";
 /// What the keys of objects from views begin with.
 pub(crate) const VIEWS: &str = "/views/";
+/// The same for the stand-in's entries. Earlier versions take them for views, and leave them alone.
+pub(crate) const SHELF: &str = "/views/shelf/";
 /// What an entry takes in the file besides its key and its text, at most, in bytes.
 const OVERHEAD: usize = 64;
 /// A change that matters for a start is written after this time;
 const URGENT_DELAY: Duration = Duration::from_secs(1);
 /// any other after this time.
-const WRITE_DELAY: Duration = Duration::from_secs(300);
+pub(crate) const WRITE_DELAY: Duration = Duration::from_secs(300);
 /// How long the file may lack the pod of a Job; most have ended by then. It is no multiple of a minute, so that the file
 /// is not written just while a CronJob's next pod runs.
 pub(crate) const JOB_DELAY: Duration = Duration::from_secs(930);
@@ -77,6 +79,11 @@ pub(crate) fn urgency(old: Option<&[u8]>, new: Option<&[u8]>) -> Option<Duration
     without_heartbeats(&mut before);
     without_heartbeats(&mut after);
     (before != after).then_some(WRITE_DELAY)
+}
+
+/// The same for a change of the node's own, whose small file is cheap to write.
+pub(crate) fn own_delay(usual: Duration) -> Duration {
+    if usual > URGENT_DELAY { usual } else { Duration::ZERO }
 }
 
 /// A pod that belongs to a Job. If a start without servers misses it, it runs when a server is back; Jobs allow for a
@@ -140,9 +147,31 @@ impl Contents {
         pods.filter_map(|(_, row)| serde_json::from_slice(&row.value.text()).ok())
     }
 
-    /// The objects that the pods refer to, and the volumes of their claims.
-    pub(crate) fn references(&self) -> BTreeSet<Reference> {
+    /// The objects that the templates of Delegations refer to.
+    fn delegated_references(&self) -> Vec<Reference> {
+        let mut found = Vec::new();
+        for (_, row) in self.rows.iter().filter(|(key, _)| key.starts_with(SHELF.as_bytes())) {
+            let entry: Value = serde_json::from_slice(&row.value.text()).unwrap_or_default();
+            let namespace =
+                entry.pointer("/spec/workload/namespace").and_then(Value::as_str).unwrap_or_default();
+            let references =
+                entry.pointer("/spec/references").and_then(Value::as_array).into_iter().flatten();
+            for (plural, name) in references.filter_map(|reference| reference.as_str()?.split_once('/')) {
+                let known = ["configmaps", "secrets", "persistentvolumeclaims"]
+                    .into_iter()
+                    .find(|known| *known == plural);
+                found.extend(known.map(|plural| (plural, namespace.to_owned(), name.to_owned())));
+            }
+        }
+        found
+    }
+
+    /// The objects that the pods and Delegations refer to, and the volumes of their claims. `own_pods` are the node's
+    /// versions.
+    pub(crate) fn references(&self, own_pods: &[Value]) -> BTreeSet<Reference> {
         let mut found: BTreeSet<Reference> = self.pods().flat_map(|pod| refs::of_pod(&pod)).collect();
+        found.extend(own_pods.iter().flat_map(refs::of_pod));
+        found.extend(self.delegated_references());
         let claims = found.iter().filter(|(plural, ..)| *plural == "persistentvolumeclaims");
         let volumes: Vec<String> =
             claims.filter_map(|(_, namespace, name)| self.volume(namespace, name)).collect();
@@ -193,8 +222,8 @@ impl Contents {
     }
 
     /// Removes objects that no pod refers to any more; returns their keys.
-    pub(crate) fn forget_unused(&mut self) -> Vec<Bytes> {
-        let wanted = self.references();
+    pub(crate) fn forget_unused(&mut self, own_pods: &[Value]) -> Vec<Bytes> {
+        let wanted = self.references(own_pods);
         let wanted: BTreeSet<(&str, &str, &str)> =
             wanted.iter().map(|(plural, ns, name)| (*plural, ns.as_str(), name.as_str())).collect();
         let mut unused = Vec::new();
@@ -291,7 +320,7 @@ mod tests {
             ("secrets/shop/tls", json!({})),
             ("secrets/shop/other", json!({})),
         ]);
-        assert_eq!(contents.forget_unused(), ["/registry/core/secrets/shop/other"]);
+        assert_eq!(contents.forget_unused(&[]), ["/registry/core/secrets/shop/other"]);
     }
 
     #[test]
@@ -301,7 +330,7 @@ mod tests {
             ("configmaps/kube-system/coredns-custom", json!({})),
             ("configmaps/kube-system/other", json!({})),
         ]);
-        assert_eq!(contents.forget_unused(), ["/registry/core/configmaps/kube-system/other"]);
+        assert_eq!(contents.forget_unused(&[]), ["/registry/core/configmaps/kube-system/other"]);
     }
 
     #[test]
@@ -314,7 +343,7 @@ mod tests {
         let ingress =
             json!({"metadata": {"name": "i", "namespace": "ns"}, "spec": {"tls": [{"secretName": "web"}]}});
         held.rows.insert("/registry/networking.k8s.io/ingresses/ns/i".into(), row(&ingress));
-        assert_eq!(held.forget_unused(), ["/registry/core/secrets/ns/other"]);
+        assert_eq!(held.forget_unused(&[]), ["/registry/core/secrets/ns/other"]);
     }
 
     fn pod(map: &str) -> Value {
@@ -358,7 +387,7 @@ mod tests {
         for pod in ["u1", "u2", ""] {
             held.tokens.insert(format!("t{pod}"), TokenRow { pod: pod.into(), answer: Bytes::new() });
         }
-        let unused = held.forget_unused();
+        let unused = held.forget_unused(&[]);
         assert_eq!(
             unused,
             [

@@ -5,10 +5,16 @@
 //! in memory for local clients, and written to an encrypted file when something changed that a start
 //! would need. If the file cannot be read, the node logs a warning and starts when
 //! a server is connected.
+//!
+//! What the node has changed itself is an overlay with a file of its own. Reads give both as one.
 
 mod contents;
+mod events;
+mod overlay;
+mod own;
 mod packed;
 mod seal;
+mod shelf;
 mod store;
 mod views;
 
@@ -32,8 +38,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::AgentError;
-pub(crate) use contents::VIEWS;
-use contents::{Contents, JOB_DELAY, JobPod, Row, TokenRow};
+use contents::{Contents, JobPod, Row, SHELF, TokenRow};
+pub(crate) use contents::{JOB_DELAY, VIEWS};
+pub(crate) use events::EventState;
+use overlay::Overlay;
+pub(crate) use own::Unreported;
 use seal::Seal;
 use store::CopyStore;
 pub(crate) use views::Snapshot;
@@ -65,7 +74,17 @@ pub struct Mirror {
     seal: Seal,
     hasher: RandomState,
     cached: Mutex<Contents>,
-    /// The servers' versions of objects that this node has changed since it received them.
+    /// The node's own changes. It is locked after `cached`.
+    own: Mutex<Overlay>,
+    own_path: PathBuf,
+    /// The hash of the overlay that was written last; locked during a write, as `writing` is for the other file.
+    own_written: tokio::sync::Mutex<u64>,
+    writing: tokio::sync::Mutex<()>,
+    changes: watch::Sender<()>,
+    pods_listed: watch::Sender<u64>,
+    /// The kinds that a server has listed whole in this run; `None` if the file had them all.
+    listed: Mutex<Option<BTreeSet<String>>>,
+    /// The servers' versions of the Node and its Lease, if this node has changed them since.
     sent: Mutex<BTreeMap<Bytes, Bytes>>,
     /// Filled when an API server asks for it.
     store: OnceLock<Arc<CopyStore>>,
@@ -91,6 +110,11 @@ struct SaveSchedule {
     written: u64,
     /// The UIDs of Jobs' pods that came after the last write.
     unsaved_jobs: BTreeSet<String>,
+    /// Whether a Delegation has a Job that has not ended, and whether one had at the last write.
+    has_open_jobs: bool,
+    file_has_open_jobs: bool,
+    /// When the overlay's file is written next.
+    own_due: Option<Instant>,
 }
 
 impl std::fmt::Debug for Mirror {
@@ -112,7 +136,13 @@ impl Mirror {
         let path = directory.join("mirror");
         let cached = read(&path, &seal);
         let hasher = RandomState::new();
-        let saving = SaveSchedule { written: hasher.hash_one(&cached), ..SaveSchedule::default() };
+        let file_has_open_jobs = cached.rows.keys().any(|key| key.starts_with(SHELF.as_bytes()));
+        let saving =
+            SaveSchedule { written: hasher.hash_one(&cached), file_has_open_jobs, ..SaveSchedule::default() };
+        let own_path = directory.join("mirror.own");
+        let own = own::read(&own_path, &seal);
+        let own_written = hasher.hash_one(postcard::to_stdvec(&own).unwrap_or_default());
+        let listed = cached.rows.is_empty().then(BTreeSet::new);
         Ok(Arc::new(Self {
             node: config.node,
             // The next start must be able to read the file, also with its pods, which are never left out.
@@ -121,6 +151,13 @@ impl Mirror {
             seal,
             hasher,
             cached: Mutex::new(cached),
+            own: Mutex::new(own),
+            own_path,
+            own_written: tokio::sync::Mutex::new(own_written),
+            writing: tokio::sync::Mutex::default(),
+            changes: watch::Sender::default(),
+            pods_listed: watch::Sender::default(),
+            listed: Mutex::new(listed),
             sent: Mutex::default(),
             store: OnceLock::new(),
             absent: Mutex::default(),
@@ -145,10 +182,10 @@ impl Mirror {
     /// The objects as a store for an API server.
     pub fn storage(&self) -> Arc<dyn Storage> {
         // The lock is held until the store is set, so that it misses no change.
-        let cached = self.cached.lock();
+        let (cached, own) = (self.cached.lock(), self.own.lock());
         let store = self.store.get_or_init(|| {
             let store = CopyStore::new();
-            fill(&store, &cached);
+            fill(&store, &cached, &own);
             Arc::new(store)
         });
         store.clone()
@@ -157,16 +194,28 @@ impl Mirror {
     /// One object; `namespace` is empty for cluster-scoped ones.
     pub fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Value> {
         let key = stored::key(resource, namespace, name)?;
-        let row = self.cached.lock().rows.get(&key).cloned()?;
-        stored::decode(&row.value.text(), row.revision)
+        own::view(&self.cached.lock(), &self.own.lock(), &key)
     }
 
     /// All objects of a kind.
     pub fn list(&self, resource: &Resource) -> Vec<Value> {
-        let Some(prefix) = stored::prefix(resource, "") else { return Vec::new() };
-        let cached = self.cached.lock();
-        let rows = cached.rows.iter().filter(|(key, _)| key.starts_with(prefix.as_bytes()));
-        rows.filter_map(|(_, row)| stored::decode(&row.value.text(), row.revision)).collect()
+        let mut objects = Vec::new();
+        self.visit(resource, &mut |object| objects.push(object));
+        objects
+    }
+
+    /// Passes each object of a kind to `visit`, which must not use the mirror.
+    pub(crate) fn visit(&self, resource: &Resource, visit: &mut dyn FnMut(Value)) {
+        let Some(prefix) = stored::prefix(resource, "") else { return };
+        let (cached, own) = (self.cached.lock(), self.own.lock());
+        let keys = cached.rows.keys().chain(own.rows.keys()).filter(|key| key.starts_with(prefix.as_bytes()));
+        let keys: BTreeSet<&Bytes> = keys.collect();
+        keys.into_iter().filter_map(|key| own::view(&cached, &own, key)).for_each(visit);
+    }
+
+    /// Whether it has all of the node's objects of a kind, as of some time.
+    pub(crate) fn is_complete(&self, resource: &Resource) -> bool {
+        self.listed.lock().as_ref().is_none_or(|listed| listed.contains(&resource.qualified()))
     }
 
     /// Whether an object was too large for the file: if it is missing here after a restart, it may still
@@ -197,17 +246,18 @@ impl Mirror {
         if old.is_some_and(|old| old.revision > new.revision && uid(&old.value.text()) == uid(&new.value)) {
             return;
         }
-        let before = old.map(|old| old.value.text());
-        let fresh = old.is_none();
+        let old = old.map(|old| old.value.clone());
+        let (before, fresh) = (old.as_ref().map(packed::Packed::text), old.is_none());
         cached.left_out.remove(&new.key);
         self.sent.lock().remove(&new.key);
         self.absent.lock().remove(&new.key);
         cached.rows.insert(new.key.clone(), Row { value: new.value.clone().into(), revision: new.revision });
+        let is_overlaid = self.follow(&cached, &new.key, old.as_ref());
+        if let Some(store) = self.store.get().filter(|_| !is_overlaid) {
+            store.put(new.key, new.value.clone(), Some(new.revision));
+        }
         drop(cached);
         let due = self.urgency(resource, before.as_deref(), Some(&new.value));
-        if let Some(store) = self.store.get() {
-            store.put(new.key, new.value, Some(new.revision));
-        }
         self.changed(resource, fresh, due);
     }
 
@@ -219,11 +269,27 @@ impl Mirror {
         self.sent.lock().remove(&key);
         self.record_absent(resource, &key);
         let Some(old) = cached.rows.remove(&key) else { return };
-        drop(cached);
-        if let Some(store) = self.store.get() {
+        let is_overlaid = self.follow(&cached, &key, Some(&old.value));
+        if let Some(store) = self.store.get().filter(|_| !is_overlaid) {
             store.remove(&key);
         }
+        drop(cached);
         self.changed(resource, true, self.urgency(resource, Some(&old.value.text()), None));
+    }
+
+    /// Passes a server's change of an object from `old` to the overlay. Returns whether the overlay has shown the result
+    /// to local clients, or keeps it from them.
+    fn follow(&self, cached: &Contents, key: &Bytes, old: Option<&packed::Packed>) -> bool {
+        let mut own = self.own.lock();
+        let has_changed = own.follow_pod(key, old, cached.rows.get(key).map(|row| &row.value));
+        let is_overlaid = own.rows.contains_key(key);
+        if has_changed {
+            self.show(cached, &own, key);
+            drop(own);
+            // The row that hides a pod must be on the disk no later than the pod.
+            self.save_own_soon(Duration::ZERO);
+        }
+        has_changed || is_overlaid
     }
 
     /// How long a server's change may wait. The file is written whole, so a CronJob's pods would cost the device that
@@ -234,7 +300,11 @@ impl Mirror {
             return Some(due);
         }
         let (before, after) = (old.map(JobPod::of), new.map(JobPod::of));
-        let unsaved = &mut self.saving.lock().unsaved_jobs;
+        let mut saving = self.saving.lock();
+        if saving.file_has_open_jobs {
+            return Some(due);
+        }
+        let unsaved = &mut saving.unsaved_jobs;
         let may_wait = match (before, after) {
             (None, Some(Some(pod))) => {
                 unsaved.insert(pod.uid);
@@ -272,7 +342,11 @@ impl Mirror {
                 unseen.remove(&namespace_and_name(object));
             }
             if next.is_empty() {
+                lists.remove(&resource.qualified());
                 unseen.iter().for_each(|(namespace, name)| self.remove(resource, namespace, name));
+                if let Some(listed) = self.listed.lock().as_mut() {
+                    listed.insert(resource.qualified());
+                }
             } else {
                 lists.insert(resource.qualified(), (next.to_owned(), unseen));
             }
@@ -280,6 +354,11 @@ impl Mirror {
         for object in objects {
             self.put(resource, object);
         }
+    }
+
+    /// Whether a list of a kind has pages to come.
+    pub(crate) fn is_being_listed(&self, resource: &Resource) -> bool {
+        self.lists.lock().contains_key(&resource.qualified())
     }
 
     fn object_names(&self, resource: &Resource) -> ObjectNames {
@@ -290,7 +369,7 @@ impl Mirror {
         places.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())).collect()
     }
 
-    /// Applies a change that the node itself made and could not send: the resourceVersion
+    /// Applies a change of the Node or its Lease that could not be sent: the resourceVersion
     /// stays the server's. Returns the changed object.
     pub fn amend(
         &self,
@@ -332,7 +411,7 @@ impl Mirror {
     /// this node has. Called when a server can be reached again.
     pub fn refresh_readers(&self) {
         if let Some(store) = self.store.get() {
-            fill(store, &self.cached.lock());
+            fill(store, &self.cached.lock(), &self.own.lock());
         }
     }
 
@@ -352,7 +431,7 @@ impl Mirror {
     /// Namespaces and service accounts of pods that are missing here, as `(resource,
     /// namespace, name)`.
     pub fn missing_companions(&self) -> Vec<(&'static Resource, String, String)> {
-        let wanted = self.cached.lock().references();
+        let wanted = self.cached.lock().references(&[]);
         let missing = wanted.into_iter().filter_map(|(plural, namespace, name)| {
             let resource = scheme::by_gvr("", "v1", plural)?;
             let companion = matches!(plural, "namespaces" | "serviceaccounts");
@@ -381,13 +460,16 @@ impl Mirror {
         if came_or_went && resource.plural == "pods" {
             self.pods.send_modify(|count| *count += 1);
         }
+        if matches!(resource.plural.as_str(), "pods" | "nodes") {
+            self.announce();
+        }
         // Leases are only valid for a short time, so they are not written.
         if let Some(due) = due.filter(|_| resource.plural != "leases") {
             self.save_soon(due.max(contents::save_delay(&resource.plural)));
         }
     }
 
-    fn save_soon(&self, within: Duration) {
+    pub(crate) fn save_soon(&self, within: Duration) {
         let mut saving = self.saving.lock();
         let earliest = saving.last.map_or_else(Instant::now, |last| last + MIN_WRITE_INTERVAL);
         let due = (Instant::now() + within).max(earliest);
@@ -400,8 +482,11 @@ impl Mirror {
     /// Writes the file when necessary, until `shutdown`; then once more.
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
         loop {
-            let due = self.saving.lock().due;
-            let wait = async {
+            let (due, own_due) = {
+                let saving = self.saving.lock();
+                (saving.due, saving.own_due)
+            };
+            let wait = |due: Option<Instant>| async move {
                 match due {
                     Some(due) => tokio::time::sleep_until(due).await,
                     None => std::future::pending().await,
@@ -410,13 +495,33 @@ impl Mirror {
             tokio::select! {
                 () = shutdown.cancelled() => break,
                 () = self.wake.notified() => {}
-                () = wait => self.save_or_warn().await,
+                () = wait(due) => {
+                    self.save_all().await;
+                }
+                () = wait(own_due) => {
+                    self.save_overlay().await;
+                }
             }
         }
-        self.save_or_warn().await;
+        self.save_all().await;
     }
 
-    async fn save_or_warn(self: &Arc<Self>) {
+    /// Writes the overlay's file now, and returns whether that has succeeded. A failure is logged, and the write is repeated later.
+    pub(crate) async fn save_overlay(self: &Arc<Self>) -> bool {
+        let saved = self.save_own().await;
+        if let Err(error) = &saved {
+            tracing::warn!(
+                error = error as &dyn std::error::Error,
+                "failed to record what the node has done without a server: after a restart it might do that again"
+            );
+            self.saving.lock().own_due = Some(Instant::now() + RETRY);
+        }
+        saved.is_ok()
+    }
+
+    /// The same for both files. The overlay comes first, because it may hide pods of the other.
+    pub(crate) async fn save_all(self: &Arc<Self>) -> bool {
+        let has_overlay = self.save_overlay().await;
         if let Err(error) = self.save().await {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
@@ -424,7 +529,9 @@ impl Mirror {
             );
             let mut saving = self.saving.lock();
             saving.due = Some(Instant::now() + RETRY);
+            return false;
         }
+        has_overlay
     }
 
     /// Writes the file if its content would change.
@@ -432,12 +539,20 @@ impl Mirror {
     /// # Errors
     /// When it cannot be written; the old file is then unchanged.
     pub async fn save(self: &Arc<Self>) -> Result<(), AgentError> {
+        let _writing = self.writing.lock().await;
         let contents = {
+            let mut cached = self.cached.lock();
+            let own_pods: Vec<Value> = self.own.lock().pods().collect();
             let mut saving = self.saving.lock();
             (saving.due, saving.last) = (None, Some(Instant::now()));
             saving.unsaved_jobs.clear();
-            let mut cached = self.cached.lock();
-            let unused = cached.forget_unused();
+            // The stand-in learns of a Job a moment after the mirror, so a Job's pod counts as well.
+            let is_open =
+                |pod: &Value| JobPod::of(pod.to_string().as_bytes()).is_some_and(|pod| !pod.has_ended);
+            let has_shelf = cached.rows.keys().any(|key| key.starts_with(SHELF.as_bytes()));
+            saving.file_has_open_jobs =
+                saving.has_open_jobs || (has_shelf && cached.pods().any(|pod| is_open(&pod)));
+            let unused = cached.forget_unused(&own_pods);
             if let Some(store) = self.store.get() {
                 unused.iter().for_each(|key| store.remove(key));
             }
@@ -472,9 +587,13 @@ impl Mirror {
     }
 }
 
-fn fill(store: &CopyStore, cached: &Contents) {
-    let whole = cached.rows.iter().filter(|(key, _)| !key.starts_with(VIEWS.as_bytes()));
-    store.reset(whole.map(|(key, row)| (key.clone(), row.value.text(), row.revision)));
+fn fill(store: &CopyStore, cached: &Contents, own: &Overlay) {
+    let is_shown = |key: &Bytes| !key.starts_with(VIEWS.as_bytes()) && !own.rows.contains_key(key);
+    let served = cached.rows.iter().filter(|(key, _)| is_shown(key));
+    let served = served.map(|(key, row)| (key.clone(), row.value.text(), row.revision));
+    let changed = own.rows.keys().filter_map(|key| Some((key.clone(), own.view(key, None)?.text(), 1)));
+    let events = own.events.iter().map(|row| (row.key.clone(), row.event.text(), 1));
+    store.reset(served.chain(changed).chain(events));
 }
 
 /// The most bytes of the mirror's file, and of a response that fills it: a quarter of the machine's memory. Decoding

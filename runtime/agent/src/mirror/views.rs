@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use sampan_api::meta::ObjectMeta;
 use sampan_api::scheme::Resource;
+use sampan_api::sites;
 use sampan_apiserver::stored;
 use serde_json::Value;
 
@@ -42,14 +44,23 @@ impl Mirror {
     pub(crate) fn put_in_view(&self, prefix: &str, resource: &Resource, mut object: Value) {
         let key = Bytes::from(key(prefix, &object));
         sampan_api::meta::remove(&mut object, "managedFields");
+        let is_neighbour = self.is_at_own_site(resource, &object);
         let Some(new) = stored::encode(resource, object) else { return };
-        self.cached.lock().rows.insert(key, Row { value: new.value.into(), revision: new.revision });
+        let is_same = |old: &Row| old.value.text() == new.value;
+        let row = Row { value: new.value.clone().into(), revision: new.revision };
+        let old = self.cached.lock().rows.insert(key, row);
+        if is_neighbour && !old.as_ref().is_some_and(is_same) {
+            self.save_soon(Duration::ZERO);
+        }
         self.view_changed(resource);
     }
 
     /// An object has left a view.
     pub(crate) fn remove_from_view(&self, prefix: &str, resource: &Resource, object: &Value) {
         self.cached.lock().rows.remove(key(prefix, object).as_bytes());
+        if self.is_at_own_site(resource, object) {
+            self.save_soon(Duration::ZERO);
+        }
         self.view_changed(resource);
     }
 
@@ -93,7 +104,15 @@ impl Mirror {
         }
     }
 
-    /// A start without servers needs endpoints. Other views only spare traffic, and cause no write of their own.
+    /// Whether an object is a Node of this node's site, which a start without servers needs.
+    fn is_at_own_site(&self, resource: &Resource, object: &Value) -> bool {
+        let site = |node: &Value| ObjectMeta::of(node).label(sites::LABEL).map(str::to_owned);
+        resource.plural == "nodes"
+            && site(object).is_some()
+            && site(object) == self.get(resource, "", self.node()).as_ref().and_then(site)
+    }
+
+    /// A start without servers needs endpoints too. Other views only spare traffic, and cause no write of their own.
     fn view_changed(&self, resource: &Resource) {
         let delay = save_delay(&resource.plural);
         if delay > Duration::ZERO {

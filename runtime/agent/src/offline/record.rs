@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::request::{ResourceRequest, Selection, Verb};
 use super::token;
-use crate::mirror::{Mirror, size_limit};
+use crate::mirror::{EventState, Mirror, size_limit};
 
 /// The longest line of a watch; a longer one cannot be an event of one object.
 const MAX_LINE_BYTES: usize = 8 << 20;
@@ -38,6 +38,7 @@ fn is_whole(resource: &Resource) -> bool {
         (resource.group.as_str(), resource.plural.as_str()),
         ("", "services")
             | ("discovery.k8s.io", "endpointslices")
+            | ("node.k8s.io", "runtimeclasses")
             | ("networking.k8s.io", "ingresses" | "ingressclasses" | "networkpolicies")
     )
 }
@@ -46,7 +47,9 @@ fn is_whole(resource: &Resource) -> bool {
 pub(super) fn concerns(ask: &ResourceRequest) -> bool {
     let lease = ask.resource.plural == "leases";
     let own = matches!(ask.subresource.as_str(), "" | "status");
-    (own && ask.verb != Verb::Delete && (lease || KINDS.contains(&ask.core()) || is_whole(ask.resource)))
+    let event = ask.core() == "events" && matches!(ask.verb, Verb::Create | Verb::Patch);
+    (own && ask.verb != Verb::Delete
+        && (lease || event || KINDS.contains(&ask.core()) || is_whole(ask.resource)))
         || token::is_request(ask)
         || ask.view_prefix().is_some()
 }
@@ -85,6 +88,9 @@ fn store_objects(mirror: &Mirror, ask: &ResourceRequest, request: &[u8], status:
     }
     let Ok(object) = serde_json::from_slice::<Value>(text) else { return };
     match ask.verb {
+        _ if ask.core() == "events" => {
+            mirror.put_event(object, EventState::Sent);
+        }
         Verb::List => list(mirror, ask, object),
         _ => mirror.put(ask.resource, object),
     }
@@ -117,14 +123,21 @@ fn watch(mirror: &Arc<Mirror>, ask: &ResourceRequest, answer: Response<Body>) ->
     answer.map(|body| {
         Body::from_stream(body.into_data_stream().inspect(move |chunk| {
             if let Ok(chunk) = chunk {
-                lines.push(chunk, |line| event(&mirror, resource, view.as_deref(), line));
+                lines.push(chunk, |line| {
+                    event(
+                        &mirror,
+                        resource,
+                        view.as_deref(),
+                        serde_json::from_slice(line).unwrap_or_default(),
+                    );
+                });
             }
         }))
     })
 }
 
-fn event(mirror: &Mirror, resource: &Resource, view_prefix: Option<&str>, line: &[u8]) {
-    let Ok(mut event) = serde_json::from_slice::<Value>(line) else { return };
+/// Applies an event of a watch to the mirror.
+pub(super) fn event(mirror: &Mirror, resource: &Resource, view_prefix: Option<&str>, mut event: Value) {
     let object = event.get_mut("object").map(Value::take).unwrap_or_default();
     match (event.get("type").and_then(Value::as_str), view_prefix) {
         (Some("ADDED" | "MODIFIED"), Some(prefix)) => mirror.put_in_view(prefix, resource, object),
@@ -140,14 +153,14 @@ fn event(mirror: &Mirror, resource: &Resource, view_prefix: Option<&str>, line: 
 
 /// Splits a stream into lines.
 #[derive(Default)]
-struct Lines {
+pub(super) struct Lines {
     rest: BytesMut,
     /// The current line is too long; the rest of it is skipped.
     skipping: bool,
 }
 
 impl Lines {
-    fn push(&mut self, chunk: &[u8], mut line: impl FnMut(&[u8])) {
+    pub(super) fn push(&mut self, chunk: &[u8], mut line: impl FnMut(&[u8])) {
         let mut chunk = chunk;
         while let Some(end) = chunk.iter().position(|byte| *byte == b'\n') {
             let (head, rest) = chunk.split_at(end);

@@ -2,8 +2,10 @@
 
 use http::{Method, Uri};
 use percent_encoding::percent_decode_str;
+use sampan_api::meta::ObjectMeta;
 use sampan_api::scheme::{self, Resource};
 use sampan_api::selector::fields::FieldSelector;
+use serde_json::Value;
 
 use crate::mirror::VIEWS;
 
@@ -119,6 +121,28 @@ impl ResourceRequest {
             "overlay" | "policy" => Some(format!("{VIEWS}{plural}/")),
             _ => self.service().map(|service| format!("{VIEWS}{plural}/{}/{service}/", self.namespace)),
         }
+    }
+
+    /// Whether it is about a kind of which the node may have versions of its own, and about whole objects.
+    pub(crate) fn is_overlaid(&self) -> bool {
+        let kinds = ["pods", "services", "configmaps", "secrets", "ingresses", "networkpolicies"];
+        kinds.contains(&self.resource.plural.as_str())
+            && self.view.is_empty()
+            && self.selection != Selection::Other
+    }
+
+    /// Whether a list or watch wants an object.
+    pub(crate) fn selects(&self, object: &Value) -> bool {
+        let about = ObjectMeta::of(object);
+        (self.namespace.is_empty() || about.namespace() == self.namespace)
+            && match &self.selection {
+                Selection::All => true,
+                Selection::Name(name) => about.name() == name,
+                Selection::Node(node) => {
+                    object.pointer("/spec/nodeName").and_then(Value::as_str) == Some(node)
+                }
+                Selection::Other => false,
+            }
     }
 
     /// The plural of a resource of the core group; empty for others.

@@ -1,6 +1,5 @@
-//! The responses to the kubelet while no server can be reached. Reads come from the mirror. Statuses that the
-//! kubelet writes go into the mirror, but the response is an error, so that the kubelet
-//! writes them again when there is a server.
+//! The responses to the kubelet while no server can be reached. Reads come from the mirror. The Node's status goes
+//! into the mirror, but the response is an error, so that the kubelet writes it again when there is a server.
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
@@ -12,6 +11,7 @@ use sampan_api::status::Status;
 use sampan_apiserver::Body;
 use serde_json::{Value, json};
 
+use super::overlaid::{Cursor, MIRROR_VERSION};
 use super::request::{ResourceRequest, SERVICE_NAME, Selection, Verb};
 use super::token;
 use crate::mirror::Mirror;
@@ -19,10 +19,9 @@ use crate::mirror::Mirror;
 /// Since when there is no server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Absence {
-    /// There has been none since the node's start: the node starts from the mirror.
+    /// There has been none since the node's start, or it was lost during that: the node starts from the mirror.
     SinceStart,
-    /// The connection was lost. The kubelet keeps the objects that it has read: the mirror may be older, and
-    /// no pod may count as deleted because of that.
+    /// The connection was lost. Of most kinds the node keeps the objects that it has read, and its lists wait.
     Lost,
 }
 
@@ -33,13 +32,11 @@ pub(super) enum OfflineResponse {
     /// It becomes a watch without events, which ends as expired when there is a server,
     /// so that the client lists again.
     ExpireLater,
+    /// It becomes a watch with the node's own changes, until there is a server.
+    Follow,
     /// It waits until there is a server.
     Hold,
 }
-
-/// The resourceVersion of lists from the mirror: so old that a server either has all changes since then,
-/// or refuses it as expired.
-const LIST_VERSION: &str = "1";
 
 /// Decides what happens to a request with this body.
 pub(super) fn respond(
@@ -51,9 +48,8 @@ pub(super) fn respond(
 ) -> OfflineResponse {
     if token::is_request(ask) {
         let known = token::identify(ask, body).and_then(|(asked, _)| mirror.token(&asked));
-        return OfflineResponse::Now(
-            known.map_or_else(unavailable, |answer| bytes(StatusCode::CREATED, answer)),
-        );
+        let answer = known.unwrap_or_else(|| token::placeholder(jiff::Timestamp::now()).to_string().into());
+        return OfflineResponse::Now(bytes(StatusCode::CREATED, answer));
     }
     if ask.resource.plural == "leases" {
         return OfflineResponse::Now(lease(mirror, ask, body));
@@ -63,11 +59,29 @@ pub(super) fn respond(
         Verb::List if ask.service().is_some() => OfflineResponse::Now(list_of(ask, endpoints(mirror, ask))),
         Verb::Watch if ask.service().is_some() => OfflineResponse::ExpireLater,
         Verb::Get if ask.subresource.is_empty() => OfflineResponse::Now(get(mirror, absence, ask)),
+        Verb::Watch if ask.is_overlaid() => OfflineResponse::Follow,
+        Verb::List if !ask.page.is_empty() => {
+            OfflineResponse::Now(refusal(&Status::expired("the list was begun at a server")))
+        }
+        // The node's own changes reach a client only after its list.
+        Verb::List if ask.is_overlaid() && is_known(mirror, ask) => OfflineResponse::Now(list(mirror, ask)),
         Verb::List | Verb::Watch if absence == Absence::Lost => OfflineResponse::Hold,
+        Verb::List if ask.view == "overlay" => OfflineResponse::Now(list_of(ask, nodes(mirror, ask))),
         Verb::List => OfflineResponse::Now(list(mirror, ask)),
         Verb::Watch => OfflineResponse::ExpireLater,
         Verb::Patch => OfflineResponse::Now(patch(mirror, absence, ask, content_type, body)),
         _ => OfflineResponse::Now(unavailable()),
+    }
+}
+
+/// Whether the mirror has all that a list would return.
+fn is_known(mirror: &Mirror, ask: &ResourceRequest) -> bool {
+    match &ask.selection {
+        Selection::Name(name) => {
+            mirror.get(ask.resource, &ask.namespace, name).is_some()
+                || mirror.is_absent(ask.resource, &ask.namespace, name)
+        }
+        _ => mirror.is_complete(ask.resource),
     }
 }
 
@@ -82,14 +96,14 @@ pub(super) fn refusal(status: &Status) -> Response<Body> {
     bytes(code, serde_json::to_vec(status).unwrap_or_default().into())
 }
 
-fn bytes(code: StatusCode, text: Bytes) -> Response<Body> {
+pub(super) fn bytes(code: StatusCode, text: Bytes) -> Response<Body> {
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
-fn object(object: &Value) -> Response<Body> {
+pub(super) fn object(object: &Value) -> Response<Body> {
     bytes(StatusCode::OK, object.to_string().into())
 }
 
@@ -110,18 +124,6 @@ fn get(mirror: &Mirror, absence: Absence, ask: &ResourceRequest) -> Response<Bod
 }
 
 fn list(mirror: &Mirror, ask: &ResourceRequest) -> Response<Body> {
-    let selection = |object: &Value| {
-        let about = ObjectMeta::of(object);
-        (ask.namespace.is_empty() || about.namespace() == ask.namespace)
-            && match &ask.selection {
-                Selection::All => true,
-                Selection::Name(name) => about.name() == name,
-                Selection::Node(node) => {
-                    object.pointer("/spec/nodeName").and_then(Value::as_str) == Some(node)
-                }
-                Selection::Other => false,
-            }
-    };
     if ask.selection == Selection::Other {
         return unavailable();
     }
@@ -130,7 +132,16 @@ fn list(mirror: &Mirror, ask: &ResourceRequest) -> Response<Body> {
     {
         return unavailable();
     }
-    list_of(ask, mirror.list(ask.resource).into_iter().filter(selection).collect())
+    // Read first: a change that follows is then sent twice rather than never.
+    let position = if ask.is_overlaid() { mirror.position() } else { 0 };
+    let items = mirror.list(ask.resource).into_iter().filter(|object| ask.selects(object)).collect();
+    list_at(ask, items, position)
+}
+
+/// The nodes of the pod network as they were last seen: with them, the machines of a site know each other.
+fn nodes(mirror: &Mirror, ask: &ResourceRequest) -> Vec<Value> {
+    let seen = ask.view_prefix().map(|prefix| mirror.snapshots(&prefix)).unwrap_or_default();
+    if seen.is_empty() { mirror.list(ask.resource) } else { seen.iter().map(|node| node.object()).collect() }
 }
 
 /// The slices of one Service: this node's endpoints, which are always watched, and the others as they were when the
@@ -158,10 +169,16 @@ fn endpoints(mirror: &Mirror, ask: &ResourceRequest) -> Vec<Value> {
 }
 
 fn list_of(ask: &ResourceRequest, items: Vec<Value>) -> Response<Body> {
+    list_at(ask, items, 0)
+}
+
+/// A list as of a position of the overlay.
+fn list_at(ask: &ResourceRequest, items: Vec<Value>, position: u64) -> Response<Body> {
+    let version = Cursor { version: MIRROR_VERSION.to_owned(), position }.text();
     object(&json!({
         "kind": format!("{}List", ask.resource.kind),
         "apiVersion": ask.resource.api_version(),
-        "metadata": {"resourceVersion": LIST_VERSION},
+        "metadata": {"resourceVersion": version},
         "items": items,
     }))
 }
@@ -177,7 +194,7 @@ fn patch(
         return refusal(&Status::bad_request("the patch is not JSON"));
     };
     let whole = ask.subresource.is_empty() && ask.core() == "nodes" && absence == Absence::SinceStart;
-    let status = ask.subresource == "status" && matches!(ask.core(), "pods" | "nodes");
+    let status = ask.subresource == "status" && ask.core() == "nodes";
     if !whole && !status {
         return unavailable();
     }
@@ -207,7 +224,7 @@ fn patch(
     }
 }
 
-fn apply(ask: &ResourceRequest, content_type: &str, held: Value, patch: Value) -> Option<Value> {
+pub(super) fn apply(ask: &ResourceRequest, content_type: &str, held: Value, patch: Value) -> Option<Value> {
     if content_type.starts_with("application/strategic-merge-patch+json") {
         return strategic::apply(schema::message(&ask.resource.schema)?, held, patch).ok();
     }
@@ -218,7 +235,7 @@ fn apply(ask: &ResourceRequest, content_type: &str, held: Value, patch: Value) -
 }
 
 /// Copies only the status of the patched object.
-fn set_status(object: &mut Value, mut patched: Value) {
+pub(super) fn set_status(object: &mut Value, mut patched: Value) {
     let status = patched.get_mut("status").map(Value::take);
     if let (Some(members), Some(status)) = (object.as_object_mut(), status) {
         members.insert("status".to_owned(), status);

@@ -1,8 +1,10 @@
-//! Requests for service accounts' tokens, and a key by which equal requests are recognised. Pure.
+//! Requests for service accounts' tokens, and a key by which equal requests are recognised.
 
-use serde_json::Value;
+use jiff::Timestamp;
+use serde_json::{Value, json};
 
 use super::request::{ResourceRequest, Verb};
+use crate::mirror::Mirror;
 
 /// Whether this is a request for a token.
 pub(super) fn is_request(ask: &ResourceRequest) -> bool {
@@ -21,6 +23,21 @@ pub(super) fn identify(ask: &ResourceRequest, body: &[u8]) -> Option<(String, St
     let pod = if bound("kind") == "Pod" { bound("uid") } else { "" };
     // Members are sorted by name, so equal requests have equal texts.
     Some((format!("{}/{} {spec}", ask.namespace, ask.name), pod.to_owned()))
+}
+
+/// Whether a request is for a pod that the servers do not have, and so would refuse.
+pub(super) fn is_for_unadopted(mirror: &Mirror, ask: &ResourceRequest, body: &[u8]) -> bool {
+    let request: Value = serde_json::from_slice(body).unwrap_or_default();
+    let bound =
+        |field: &str| request.pointer(&format!("/spec/boundObjectRef/{field}")).and_then(Value::as_str);
+    bound("name").zip(bound("uid")).is_some_and(|(name, uid)| mirror.is_unadopted(&ask.namespace, name, uid))
+}
+
+/// The response for a pod that has no token while no server can give one. The pod starts with a text that nobody accepts.
+/// It expires at once, so the kubelet keeps asking, and replaces it with a real one.
+pub(super) fn placeholder(now: Timestamp) -> Value {
+    let status = json!({"token": "no-server", "expirationTimestamp": sampan_api::time::format_seconds(now)});
+    json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "metadata": {}, "spec": {"audiences": []}, "status": status})
 }
 
 #[cfg(test)]

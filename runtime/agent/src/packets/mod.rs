@@ -63,6 +63,8 @@ enum Message {
     Packets(Vec<Bytes>),
     /// A link that the other node has opened.
     PeerLink(PeerLink),
+    /// The node's machine was found, perhaps at a new address.
+    Located,
 }
 
 impl Packets {
@@ -78,6 +80,13 @@ impl Packets {
     /// Uses a stream for packets that another node opened and this node accepted.
     pub(crate) fn accept(&self, from: &str, stream: Stream) {
         self.enqueue(from, Message::PeerLink(PeerLink::new(stream, from, &self.0.overlay)));
+    }
+
+    /// Tries at once to open a direct link to a node, if packets are being sent to it.
+    pub(crate) fn retry(&self, node: &str) {
+        if let Some(task) = self.0.peers.lock().get(node) {
+            drop(task.try_send(Message::Located));
+        }
     }
 
     fn enqueue(&self, node: &str, message: Message) {

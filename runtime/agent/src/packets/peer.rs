@@ -131,6 +131,14 @@ impl Peer {
     fn handle(&mut self, message: Message) {
         match message {
             Message::PeerLink(link) => self.add(link),
+            Message::Located => {
+                // An attempt at a former address would take seconds to fail.
+                self.opening.clear();
+                for attempts in &mut self.attempts {
+                    attempts.in_progress = false;
+                    attempts.next = Instant::now();
+                }
+            }
             Message::Packets(packets) => {
                 let was_quiet = self.sent.elapsed() >= ACTIVE_PERIOD;
                 self.sent = Instant::now();

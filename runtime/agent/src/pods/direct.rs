@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use sampan_transport::{Connection, Role, Stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::machines::Machines;
 use super::{Kind, StreamError, StreamRequest};
@@ -29,6 +30,8 @@ pub(crate) struct Direct(Arc<Mutex<HashMap<String, Link>>>);
 struct Link {
     state: watch::Receiver<State>,
     used: Instant,
+    /// Ends the task that keeps the connection.
+    _task: DropGuard,
 }
 
 enum State {
@@ -70,12 +73,19 @@ impl Direct {
         }
     }
 
+    /// Lets the next stream to a node open a new connection at once. Open streams keep theirs.
+    pub(crate) fn reset(&self, node: &str) {
+        self.0.lock().remove(node);
+    }
+
     fn state(&self, machines: &Machines, node: &str) -> watch::Receiver<State> {
         let mut links = self.0.lock();
         let link = links.entry(node.to_owned()).or_insert_with(|| {
             let (sender, state) = watch::channel(State::Connecting);
-            sampan_util::spawn(self.clone().maintain(machines.clone(), node.to_owned(), sender));
-            Link { state, used: Instant::now() }
+            let (maintain, stop) =
+                (self.clone().maintain(machines.clone(), node.to_owned(), sender), CancellationToken::new());
+            sampan_util::spawn(stop.clone().run_until_cancelled_owned(maintain));
+            Link { state, used: Instant::now(), _task: stop.drop_guard() }
         });
         link.used = Instant::now();
         link.state.clone()

@@ -1,10 +1,12 @@
 //! [`Machines`]: opens connections to the machines of other nodes, and streams by way of the servers.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use sampan_network::overlay::Machine;
 use sampan_transport::{Connection, Endpoint, Role, Stream, Target};
 
@@ -18,6 +20,8 @@ pub(crate) struct Machines {
     own: OwnPods,
     endpoint: Arc<OnceLock<Endpoint>>,
     route: Arc<OnceLock<Weak<dyn PodRoute>>>,
+    /// Where the site's other nodes are heard. Their Node objects are out of date while there is no server.
+    located: Arc<Mutex<HashMap<String, SocketAddr>>>,
 }
 
 impl Machines {
@@ -35,6 +39,15 @@ impl Machines {
 
     pub(crate) fn set_route(&self, route: Weak<dyn PodRoute>) {
         drop(self.route.set(route));
+    }
+
+    /// Records where a node is heard; `None` if it no longer is.
+    pub(crate) fn locate(&self, node: &str, address: Option<SocketAddr>) {
+        let mut located = self.located.lock();
+        match address {
+            Some(address) => located.insert(node.to_owned(), address),
+            None => located.remove(node),
+        };
     }
 
     /// The route by way of the servers. There is none if the cluster has only one machine, or the server is still starting.
@@ -82,10 +95,11 @@ impl Machines {
         let nodes = overlay.nodes();
         // The addresses of another site are those of its own network, where they may mean other machines than here.
         let node = nodes.get(node).filter(|_| !overlay.is_at_another_site(node))?;
-        let Machine { server, port, key } = node.machine.as_ref()?;
-        let addresses = node.addresses.iter().map(|ip| SocketAddr::new(*ip, *port).to_string());
+        let Machine { server, port, key, .. } = node.machine.as_ref()?;
+        let located = self.located.lock().get(&node.name).copied();
+        let advertised = node.addresses.iter().map(|ip| SocketAddr::new(*ip, *port));
         Some(Target {
-            addresses: addresses.collect(),
+            addresses: located.into_iter().chain(advertised).map(|address| address.to_string()).collect(),
             role: if *server { Role::Server } else { Role::Node },
             key: Some(key.parse().ok()?),
             allow_tcp: false,

@@ -1,7 +1,7 @@
-//! The read-only API for clients on the node's machine.
+//! The API for clients on the node's machine.
 
 use futures::{StreamExt, TryStreamExt};
-use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
+use k8s_openapi::api::core::v1::{Event, Namespace, Pod, Secret};
 use kube::api::{
     Api, DeleteParams, ListParams, LogParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams,
 };
@@ -21,7 +21,7 @@ fn refused(error: kube::Error) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_clients_read_the_nodes_objects_and_cannot_write() {
+async fn local_clients_read_the_nodes_objects_and_delete_pods_but_write_nothing_else() {
     let authority = Authority::new();
     let [mut one] = servers(&authority, ["one"]).await;
     let admin = one.admin();
@@ -57,17 +57,32 @@ async fn local_clients_read_the_nodes_objects_and_cannot_write() {
     agent.link().wait_for(|state| state.connected.is_none()).await.unwrap();
     let status = json!({"status": {"message": "alone"}});
     let own: Api<Pod> = Api::namespaced(agent.client(), "default");
-    own.patch_status("p", &PatchParams::default(), &Patch::Strategic(&status)).await.unwrap_err();
+    own.patch_status("p", &PatchParams::default(), &Patch::Strategic(&status)).await.unwrap();
     let event = tokio::time::timeout(TEST_TIMEOUT, watch.try_next()).await.unwrap().unwrap();
     let Some(WatchEvent::Modified(seen)) = event else { panic!("{event:?}") };
     assert_eq!(seen.status.unwrap().message.as_deref(), Some("alone"));
 
-    refused(pods.delete("p", &DeleteParams::default()).await.unwrap_err());
+    refused(pods.delete_collection(&DeleteParams::default(), &ListParams::default()).await.unwrap_err());
     refused(pods.patch("p", &PatchParams::default(), &Patch::Merge(&status)).await.unwrap_err());
-    let secrets: Api<Secret> = Api::namespaced(local, "default");
+    let secrets: Api<Secret> = Api::namespaced(local.clone(), "default");
     let new = from(json!({"metadata": {"name": "new"}}));
     refused(secrets.create(&PostParams::default(), &new).await.unwrap_err());
-    assert!(pods.get("p").await.is_ok());
+
+    pods.delete("p", &DeleteParams::default().dry_run()).await.unwrap();
+    assert_eq!(own.get("p").await.unwrap().metadata.deletion_timestamp, None);
+    pods.delete("p", &DeleteParams::default()).await.unwrap();
+    assert_eq!(own.get("p").await.unwrap().metadata.deletion_grace_period_seconds, Some(30));
+    let actions = |client: kube::Client| async move {
+        let events = Api::<Event>::namespaced(client, "default").list(&ListParams::default()).await.unwrap();
+        let messages: Vec<String> = events.into_iter().filter_map(|event| event.message).collect();
+        let has = |end: &str| messages.iter().any(|message| message.ends_with(end));
+        (has("has read the pod's log") && has("has deleted the pod")).then_some(())
+    };
+    eventually("the actions are shown", || actions(local.clone())).await;
+    one.reappear().await;
+    eventually("the server has the actions", || actions(one.admin())).await;
+    let served = Api::<Pod>::namespaced(one.admin(), "default").get("p").await.unwrap();
+    assert!(served.metadata.deletion_timestamp.is_some());
     agent.stop().await;
 }
 

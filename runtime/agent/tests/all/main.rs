@@ -15,6 +15,7 @@ mod connections;
 mod kubelets;
 mod leases;
 mod local;
+mod neighbours;
 mod offline;
 mod pods;
 mod quorum;

@@ -106,7 +106,7 @@ async fn a_node_starts_from_its_mirror_and_lists_again_when_a_server_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_without_a_server_are_refused_but_visible_to_local_clients() {
+async fn a_status_without_a_server_is_reported_later_also_after_a_restart() {
     let authority = Authority::new();
     let [mut one] = servers(&authority, ["one"]).await;
     let admin = one.admin();
@@ -127,33 +127,26 @@ async fn writes_without_a_server_are_refused_but_visible_to_local_clients() {
     let status =
         json!({"metadata": {"uid": made.metadata.uid}, "status": {"phase": "Failed", "message": "alone"}});
     let own: Api<Pod> = Api::namespaced(agent.client(), "default");
-    // Each patch is the difference from the server's version: the first removes the address, the second does not
-    // mention it.
-    let starting = json!({"metadata": {"uid": made.metadata.uid},
-        "status": {"phase": "Pending", "podIP": null, "podIPs": null}});
-    own.patch_status("p", &PatchParams::default(), &Patch::Strategic(&starting)).await.unwrap_err();
-    assert_eq!(own.get("p").await.unwrap().status.unwrap().pod_ip, None);
-    let patched = own.patch_status("p", &PatchParams::default(), &Patch::Strategic(&status)).await;
-    assert!(matches!(&patched, Err(kube::Error::Api(status)) if status.code == 503), "{patched:?}");
-    let found = own.get("p").await.unwrap();
-    let shown = found.status.unwrap();
+    own.patch_status("p", &PatchParams::default(), &Patch::Strategic(&status)).await.unwrap();
+    let shown = own.get("p").await.unwrap().status.unwrap();
     assert_eq!((shown.message.as_deref(), shown.pod_ip.as_deref()), (Some("alone"), Some("10.42.0.9")));
-    assert_eq!(found.metadata.resource_version, made.metadata.resource_version);
     let other = json!({"metadata": {"uid": "another"}, "status": {"message": "wrong"}});
     own.patch_status("p", &PatchParams::default(), &Patch::Strategic(&other)).await.unwrap_err();
-    assert_eq!(own.get("p").await.unwrap().status.unwrap().message.as_deref(), Some("alone"));
     assert!(maps.get_opt("optional").await.unwrap().is_none(), "the server said that there is none");
     // An object that was never read may exist on the server.
     let unknown = own.get("unknown").await.unwrap_err();
     assert!(matches!(unknown, kube::Error::Api(status) if status.code == 503));
-    // A list waits for a server: the mirror may be outdated.
-    let listing = pods(&agent);
-    let list = tokio::spawn(async move { listing.list(&ours()).await });
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(!list.is_finished());
+    agent.stop().await;
+
+    let agent = crate::cluster::agent(&authority, dir.path(), vec![one.address()]).await;
+    let listed = pods(&agent).list(&ours()).await.unwrap();
+    assert_eq!(listed.items[0].status.as_ref().unwrap().phase.as_deref(), Some("Failed"));
     one.reappear().await;
-    let listed = tokio::time::timeout(TEST_TIMEOUT, list).await.unwrap().unwrap().unwrap();
-    assert_eq!(listed.items[0].status.as_ref().unwrap().message, None, "the server does not know it");
+    let served = Api::<Pod>::namespaced(one.admin(), "default");
+    let reported = crate::cluster::eventually("the server has the status", || async {
+        served.get("p").await.unwrap().status.filter(|status| status.phase.as_deref() == Some("Failed"))
+    });
+    assert_eq!(reported.await.message.as_deref(), Some("alone"));
     agent.stop().await;
 }
 

@@ -174,7 +174,7 @@ pub(super) fn member(args: MemberArgs) -> Result<ExitCode, CommandError> {
 
 pub(super) fn node(args: NodeAdminArgs) -> Result<ExitCode, CommandError> {
     let access = Access::change_if(!matches!(args.command, NodeCommand::Pending));
-    let (client, _) = server_client(access, args.data.data_dir, "other machines")?;
+    let (client, data_dir) = server_client(access, args.data.data_dir, "other machines")?;
     match args.command {
         NodeCommand::Pending => super::print(&pending(&block_on(client.join_requests())?)),
         NodeCommand::Approve { all: true, site, .. } => {
@@ -190,6 +190,7 @@ pub(super) fn node(args: NodeAdminArgs) -> Result<ExitCode, CommandError> {
             decide(&client, &machines, Decision::Approved, site.as_deref())?
         }
         NodeCommand::Deny { machines } => decide(&client, &machines, Decision::Denied, None)?,
+        NodeCommand::Replace { old, new } => super::node_replace::run(&client, data_dir, &old, &new)?,
         NodeCommand::Remove { node } => {
             let removed = block_on(client.remove_node(&node))?;
             super::print(&format!(

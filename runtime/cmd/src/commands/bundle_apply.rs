@@ -48,6 +48,11 @@ pub(super) fn run(
         discard(&store, &|other| other.contents.name == *name && other.digest != bundle.digest);
         print(&describe(contents));
         print("The images are imported. Apply the bundle on a server, too: it has the manifests.\n");
+        if options.wait {
+            return Err(CommandError::new(format!(
+                "the release {name} was not installed: only a server installs a bundle, so --wait cannot succeed on an agent"
+            )));
+        }
         return Ok(());
     }
     let permission = match (options.force, options.allow_downgrade) {

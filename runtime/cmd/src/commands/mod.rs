@@ -17,6 +17,7 @@ mod kubeconfig;
 mod kubectl;
 pub(crate) mod kubectl_advice;
 mod new;
+mod node_replace;
 mod proxy_variables;
 mod snapshot;
 mod support_bundle;

@@ -174,8 +174,8 @@ async fn a_node_without_servers_keeps_and_even_starts_its_pods() {
     assert_eq!(seen.metadata.uid, before.metadata.uid);
     let addresses = |pod: &Pod| pod.status.as_ref().and_then(|status| status.pod_ips.clone());
     assert_eq!(addresses(&seen), addresses(&before), "what -o wide shows");
-    let refused = Api::<Pod>::default_namespaced(local).delete("web", &Default::default()).await;
-    assert!(refused.is_err(), "the local API is for reading");
+    let refused = Api::<Pod>::default_namespaced(local).replace("web", &Default::default(), &seen).await;
+    assert!(refused.is_err(), "the local API changes no object");
 
     // After the server's return it is the same pod, still running.
     server.start().await;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::agents::{joining, node_ready};
 use crate::machine::{Machine, first};
-use crate::releases::{App, Site, Vendor};
+use crate::releases::{App, RELEASE, Site, Vendor};
 
 /// Waits until a site's only pod runs a version; returns its variable `SITE`.
 async fn runs(api: &Site, site: &str, version: &str) -> Value {
@@ -103,4 +103,72 @@ async fn dies_during_its_trial(api: &Site, vendor: &Vendor, data: &Path, agent: 
     agent.kill();
     api.configure(json!({"minReady": "0s"})).await;
     reaches(api, "a", "node a does not respond").await;
+}
+
+/// A server restored from before the site `a` has joined, and from before version 2.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_site_outlives_a_restore_and_stays_as_it_is_until_its_version_is_applied_again() {
+    let (vendor, mut server) = (Vendor::new(), first(&["--disable-agent"]).await);
+    let (api, data) = (Site(server.client().await), server.data_dir());
+    api.configure(json!({"siteSelector": {}, "minReady": "0s"})).await;
+    assert_eq!(vendor.apply(&vendor.make("1", App::Works), &data, &[]), None);
+    api.reaches("RollingOut", "version 1").await;
+    let snapshot = vendor.path("old.snap").to_str().unwrap().to_owned();
+    server.ok(&["snapshot", "save", &snapshot]);
+    let token = server.ok(&["token", "create", "--site", "a"]);
+    let mut agent = Machine::agent("a", &["--server", &server.url(), "--token", token.trim()]);
+    agent.spawn();
+    let second = vendor.make("2", App::Works);
+    assert_eq!(vendor.apply(&second, &data, &["--wait"]), None);
+    let refused = vendor.apply(&second, &agent.data_dir(), &["--wait"]).unwrap();
+    assert!(refused.contains("only a server installs"), "{refused}");
+
+    server.stop();
+    server.ok(&["snapshot", "restore", &snapshot]);
+    server.start().await;
+    let api = Site(server.client().await);
+    api.reaches("RollingOut", "a runs version 2").await;
+    assert_eq!(api.get("/api/v1/nodes/a").await["metadata"]["labels"]["sampan.dev/site"], "a");
+    assert_eq!(api.get("/apis/apps/v1/namespaces/site-a/deployments").await["items"], json!([]));
+    assert_eq!(vendor.apply(&second, &data, &["--wait"]), None);
+    runs(&api, "a", "2").await;
+
+    waits_for_a_secret(&api, &vendor, &data).await;
+    let inventory = "/api/v1/namespaces/kube-system/configmaps/release.shop.site-a";
+    assert!(api.get(inventory).await.is_object());
+    api.send("DELETE", RELEASE, &json!({})).await.unwrap();
+    api.until(inventory, &Value::is_null).await;
+    agent.stop();
+    is_replaced(&api, &server).await;
+}
+
+/// The node `a` has a claim, and the node `b` takes its place.
+async fn is_replaced(api: &Site, server: &Machine) {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    let metadata = json!({"name": "sales", "annotations": {"volume.kubernetes.io/selected-node": "a"}});
+    let claims = "/api/v1/namespaces/site-a/persistentvolumeclaims";
+    api.send("POST", claims, &json!({"metadata": metadata, "spec": spec})).await.unwrap();
+    api.until(claims, &|claims| claims["items"][0]["status"]["phase"] == "Bound").await;
+    api.send("DELETE", "/api/v1/nodes/a", &Value::Null).await.unwrap();
+    let names_claim = |site: &Value| site["status"]["message"].to_string().contains("claim site-a/sales");
+    api.until("/apis/sampan.dev/v1/sites/a", &names_claim).await;
+    let successor = json!({"metadata": {"name": "b", "labels": {"sampan.dev/site": "a"}}});
+    api.send("POST", "/api/v1/nodes", &successor).await.unwrap();
+    let output = server.ok(&["node", "replace", "a", "b"]);
+    assert!(output.contains("claim site-a/sales is on b"), "{output}");
+    api.until("/apis/sampan.dev/v1/sites/a", &|site| !names_claim(site)).await;
+}
+
+/// Version 3 needs a Secret that the site `a` lacks.
+async fn waits_for_a_secret(api: &Site, vendor: &Vendor, data: &Path) {
+    let container =
+        json!({"name": "c", "image": "sampan/hello-http", "envFrom": [{"secretRef": {"name": "bank"}}]});
+    let template = json!({"spec": {"restartPolicy": "Never", "containers": [container]}});
+    let job = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "pay"},
+        "spec": {"schedule": "@yearly", "jobTemplate": {"spec": {"template": template}}}});
+    let refused = vendor.apply(&vendor.pack("3", &[job]), data, &["--wait"]).unwrap();
+    assert!(refused.contains("Secret site-a/bank"), "{refused}");
+    let secret = json!({"metadata": {"name": "bank"}});
+    api.send("POST", "/api/v1/namespaces/site-a/secrets", &secret).await.unwrap();
+    api.reaches("Ready", "version 3 runs at 1 of 1").await;
 }

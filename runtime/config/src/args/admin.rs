@@ -132,6 +132,14 @@ pub enum NodeCommand {
         /// The node's name.
         node: String,
     },
+    /// Put a machine in the place of a dead one: at its site, with its claims. The old machine is removed. No data is
+    /// deleted or copied.
+    Replace {
+        /// The name of the dead node.
+        old: String,
+        /// The name of its successor: a node, or a machine that waits for approval.
+        new: String,
+    },
 }
 
 /// `sampan certificate`.

@@ -11,7 +11,7 @@ pub struct ApplyOptions {
     /// Accept any signed bundle, also one that has failed here before
     #[arg(long)]
     pub force: bool,
-    /// On a server, wait until the release is ready, and fail if it is rejected or rolled back
+    /// Wait until the release is ready, and fail unless this version runs. Only a server can succeed
     #[arg(long)]
     pub wait: bool,
 }

@@ -271,7 +271,7 @@ pub struct AgentArgs {
     /// Append an ID of this machine to the node name when it joins, for devices with the same host name
     #[arg(long)]
     pub with_node_id: bool,
-    /// Loopback port of a read-only API with this node's own pods, for the data directory's
+    /// Loopback port of an API with this node's own pods, for the data directory's
     /// kubeconfig.yaml; 0 picks a free port
     #[arg(long, value_name = "PORT", default_value_t = 6444)]
     pub local_listen_port: u16,

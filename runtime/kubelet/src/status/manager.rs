@@ -33,6 +33,8 @@ struct Entry {
     current: Map<String, Value>,
     /// The resource version of the object that `current` is from.
     version: u64,
+    /// The last resource version that a list or a watch has delivered.
+    observed: u64,
     desired: Map<String, Value>,
     /// Whether `desired` may wait briefly for a newer status.
     can_wait: bool,
@@ -115,6 +117,13 @@ impl StatusManager {
         if entries.get(uid).is_some_and(|entry| entry.object != spec::uid(pod)) {
             entries.remove(uid);
         }
+        if let Some(entry) = entries.get_mut(uid).filter(|_| version > 0) {
+            // The servers were restored from a backup, and have lost what was written since.
+            if version < entry.observed {
+                entry.version = 0;
+            }
+            entry.observed = version;
+        }
         let current = || pod.status.as_ref().map(diff::to_json).unwrap_or_default();
         match entries.get_mut(uid) {
             None => {
@@ -126,6 +135,7 @@ impl StatusManager {
                         object: spec::uid(pod).into(),
                         current: current(),
                         version,
+                        observed: version,
                         desired: Map::new(),
                         can_wait: false,
                         finished: false,
@@ -371,6 +381,25 @@ fn is_preliminary(status: &PodStatus) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_status_that_a_restore_has_taken_back_is_written_again() {
+        let silent = tower::service_fn(|_| {
+            std::future::pending::<Result<http::Response<kube::client::Body>, std::io::Error>>()
+        });
+        let manager = StatusManager::new(kube::Client::new(silent, "default"));
+        let at = |version: &str, phase: &str| -> Pod {
+            let metadata = serde_json::json!({"name": "p", "uid": "u", "resourceVersion": version});
+            serde_json::from_value(serde_json::json!({"metadata": metadata, "status": {"phase": phase}}))
+                .unwrap()
+        };
+        let ended = at("9", "Succeeded");
+        manager.observe(&ended);
+        manager.set("u", ended.status.as_ref().unwrap());
+        assert!(matches!(manager.task("u"), Task::Nothing));
+        manager.observe(&at("5", "Running"));
+        assert!(matches!(manager.task("u"), Task::Write { .. }));
+    }
 
     #[test]
     fn only_a_conflict_about_the_uid_means_that_the_pod_is_gone() {

@@ -9,7 +9,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use ipnet::IpNet;
 use sampan_client::{ObjectKey, Reader};
 
-use crate::service::{CachedPort, CachedService, CachedSlice};
+use crate::service::{CachedPort, CachedService, CachedSlice, Slices};
 
 /// The TTL of records in seconds; it is short because endpoints change often.
 const TTL: u32 = 5;
@@ -38,7 +38,9 @@ pub struct WatchedObjects {
     /// All services.
     pub services: Reader<CachedService>,
     /// All endpoint slices.
-    pub slices: Reader<CachedSlice>,
+    pub slices: Slices,
+    /// The servers' part of them, which says whether they have been listed.
+    pub watched_slices: Reader<CachedSlice>,
 }
 
 impl Objects for WatchedObjects {
@@ -59,7 +61,7 @@ impl Objects for WatchedObjects {
     }
 
     fn complete(&self) -> bool {
-        self.services.is_synced() && self.slices.is_synced()
+        self.services.is_synced() && self.watched_slices.is_synced()
     }
 }
 

@@ -73,6 +73,7 @@ struct Inner {
     filter: SiteFilter,
     stand_in: StandIn,
     nodes: RwLock<Arc<Nodes>>,
+    nodes_changed: watch::Sender<()>,
     reach: parking_lot::Mutex<Reachability>,
     routed: watch::Sender<Routed>,
     interface_changed: Notify,
@@ -93,6 +94,7 @@ impl Overlay {
             filter: SiteFilter::new(Instant::now()),
             stand_in: StandIn::new(cluster, own),
             nodes: RwLock::default(),
+            nodes_changed: watch::Sender::default(),
             reach: parking_lot::Mutex::default(),
             routed: watch::Sender::default(),
             interface_changed: Notify::new(),
@@ -104,6 +106,11 @@ impl Overlay {
     /// The nodes that are known now.
     pub fn nodes(&self) -> Arc<Nodes> {
         Arc::clone(&self.0.nodes.read())
+    }
+
+    /// Notified when [`Overlay::nodes`] has changed.
+    pub fn node_changes(&self) -> watch::Receiver<()> {
+        self.0.nodes_changed.subscribe()
     }
 
     /// The other node that has the pod with this address. The address may also be the loopback address that stands
@@ -187,6 +194,7 @@ impl Overlay {
             loop {
                 changed.notified().await;
                 *self.0.nodes.write() = Arc::new(Nodes::new(&reader.list()));
+                self.0.nodes_changed.send_replace(());
                 if routed {
                     self.add_other_ranges(&mut ranges);
                 }

@@ -25,6 +25,9 @@ pub struct Machine {
     pub port: u16,
     /// The ID of its key.
     pub key: String,
+    /// Whether it exchanges notes with the other nodes of its site. Servers, and agents of version 0.5, do not.
+    #[serde(default)]
+    pub notes: bool,
 }
 
 /// The fields of a node object that the overlay network needs. The API's view `overlay` has no others.
@@ -171,6 +174,12 @@ impl Nodes {
     /// Whether traffic from one node to another leaves the sender's site.
     pub fn leaves_site(&self, from: &str, to: &str) -> bool {
         self.site(from).is_some_and(|site| self.site(to) != Some(site))
+    }
+
+    /// The other nodes of a node's site; none for a central node.
+    pub fn neighbours_of(&self, name: &str) -> impl Iterator<Item = &Arc<Node>> {
+        let site = self.site(name);
+        self.iter().filter(move |node| site.is_some() && self.site(&node.name) == site && node.name != name)
     }
 
     /// All nodes.

@@ -7,6 +7,7 @@
 //! node it is. A machine is exempt only from the policies of its own pods. Pods and namespaces are only watched while there is a policy.
 
 pub mod guard;
+mod neighbours;
 mod pods;
 mod rules;
 mod scope;
@@ -32,6 +33,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::service::{Endpoint, Locality, Protocol};
 use crate::{Cidrs, Family, StandIn};
+use neighbours::NeighboursPods;
 use pods::PodAddress;
 use scope::Scope;
 use starting::StartingPods;
@@ -74,6 +76,7 @@ struct Inner {
     /// Whether the cluster's policies have been read.
     known: watch::Sender<bool>,
     starting: Mutex<StartingPods>,
+    neighbours_pods: Mutex<NeighboursPods>,
     /// Whether only those pods of other nodes are watched that can matter to a policy.
     is_narrow: AtomicBool,
     /// Notified when the table must be rebuilt.
@@ -92,6 +95,7 @@ impl Policies {
         Self(Arc::new(Inner {
             stand_in: StandIn::new(cluster, own_pods),
             starting: Mutex::default(),
+            neighbours_pods: Mutex::default(),
             is_narrow: AtomicBool::new(false),
             outdated: Arc::default(),
             node: node.to_owned(),
@@ -321,6 +325,7 @@ impl Policies {
                                 // A policy selects a pod of this node for the first time, and its peers are needed.
                                 continue;
                             }
+                            neighbours::complete(&mut pods, &self.0.neighbours_pods.lock());
                             let table = PolicyTable::new(&policies, &known.namespaces.list(), &pods);
                             self.0.put(Some(Arc::new(table)));
                             waiting.clear();

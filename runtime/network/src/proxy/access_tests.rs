@@ -170,6 +170,7 @@ fn node(number: u8) -> Proxy {
     policies.set_node_addresses(watch::channel(vec![machine(number)]).1);
     policies.set_ingress_ports(vec![80]);
     let proxy = Proxy::new(ProxyConfig {
+        slices: Slices::new(&name),
         node: name,
         mode: ProxyMode::Userspace,
         pods,
@@ -197,7 +198,8 @@ fn node(number: u8) -> Proxy {
         "addressType": "IPv4", "ports": ports(8080), "endpoints": [{"addresses": [SERVER.ip()], "nodeName": "node-0"}],
     });
     proxy.0.table.write().put_service(Arc::new(serde_json::from_value(service).unwrap()));
-    proxy.0.table.write().put_slice(Arc::new(serde_json::from_value(slice).unwrap()));
+    let slices = [Arc::new(serde_json::from_value(slice).unwrap())];
+    proxy.0.table.write().set_slices(&ObjectKey::new("ns", "web"), &slices);
     proxy
 }
 

@@ -8,27 +8,21 @@ use std::time::Duration;
 
 use kube::Api;
 use parking_lot::Mutex;
-use sampan_client::{Change, Informer, ObjectKey, Reader};
+use sampan_client::{Change, Informer, ObjectKey};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Inner, Proxy};
 use crate::service::{CachedService, CachedSlice, FrontendKind};
 
-/// How long clients wait for a server before they get the endpoints on this node.
+/// How long clients wait for a server before they get the endpoints on this node and its neighbours.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The services whose endpoints are watched.
 #[derive(Default)]
 pub(super) struct Demand {
     /// Empty if the proxy gets all endpoints.
-    source: OnceLock<Source>,
+    client: OnceLock<kube::Client>,
     watched: Mutex<HashMap<ObjectKey, DropGuard>>,
-}
-
-#[derive(Clone)]
-struct Source {
-    client: kube::Client,
-    local: Reader<CachedSlice>,
 }
 
 impl Demand {
@@ -38,10 +32,10 @@ impl Demand {
 }
 
 impl Proxy {
-    /// Lets the proxy fetch endpoints itself, in place of [`Proxy::slice_changed`]. `local` has at least the endpoints on
-    /// this node. Must be called before the first service is added.
-    pub fn fetch_endpoints_on_demand(&self, client: kube::Client, local: Reader<CachedSlice>) {
-        self.0.demand.source.get_or_init(|| Source { client, local });
+    /// Lets the proxy fetch endpoints itself. [`Proxy::slice_changed`] then needs only the slices of headless services.
+    /// Must be called before the first service is added.
+    pub fn fetch_endpoints_on_demand(&self, client: kube::Client) {
+        self.0.demand.client.get_or_init(|| client);
         self.0.table.write().fetch_on_demand();
     }
 }
@@ -54,7 +48,7 @@ impl Inner {
             let watch = self.demand.watched.lock().remove(&key);
             if watch.is_some() {
                 drop(watch);
-                self.change(|table| table.forget_endpoints(&key));
+                self.config.slices.set_fetched(&key, None);
             }
         } else if !change.object().clients_can_wait() {
             self.watch_endpoints(key);
@@ -66,7 +60,7 @@ impl Inner {
     /// While there are policies, watches the services with an address outside the cluster's: [`Proxy::may_enter`] cannot
     /// wait for their endpoints.
     pub(super) fn watch_endpoints_for_policies(self: &Arc<Self>) {
-        if self.demand.source.get().is_none() || self.config.policies.is_empty() {
+        if self.demand.client.get().is_none() || self.config.policies.is_empty() {
             return;
         }
         let mut services = Vec::new();
@@ -82,7 +76,7 @@ impl Inner {
 
     /// Watches the endpoints of a service from now on.
     pub(super) fn watch_endpoints(self: &Arc<Self>, service: ObjectKey) {
-        let Some(source) = self.demand.source.get() else { return };
+        let Some(client) = self.demand.client.get() else { return };
         let mut watched = self.demand.watched.lock();
         if watched.contains_key(&service) {
             return;
@@ -91,33 +85,31 @@ impl Inner {
         watched.insert(service.clone(), stop.clone().drop_guard());
         // The caller may be on one of the proxy's threads.
         let _home = self.home.enter();
-        sampan_util::spawn(follow(Proxy(Arc::clone(self)), source.clone(), service, stop));
+        sampan_util::spawn(follow(Arc::clone(self), client.clone(), service, stop));
     }
 }
 
-async fn follow(proxy: Proxy, source: Source, service: ObjectKey, stop: CancellationToken) {
-    let mut informer = Informer::<CachedSlice>::new(Api::namespaced(source.client, &service.namespace), "");
+async fn follow(proxy: Arc<Inner>, client: kube::Client, service: ObjectKey, stop: CancellationToken) {
+    let mut informer = Informer::<CachedSlice>::new(Api::namespaced(client, &service.namespace), "");
     informer.parameter("labelSelector", &format!("kubernetes.io/service-name={}", service.name));
     informer.parameter("sampanView", "service");
-    let (reader, told) = (informer.reader(), proxy.clone());
-    informer.on_change(move |change| told.slice_changed(change));
-    let local = source.local;
-    // It runs in the informer's task, so no change comes between its steps.
+    let (reader, slices) = (informer.reader(), &proxy.config.slices);
+    let (held, told, key) = (reader.clone(), slices.clone(), service.clone());
+    informer.on_change(move |_| told.set_fetched(&key, Some(held.list())));
+    let has_nearby_endpoints = async {
+        tokio::time::sleep(SERVER_TIMEOUT).await;
+        let mut changes = proxy.changes.subscribe();
+        while slices.of_service(&service).iter().all(|slice| slice.endpoints.is_empty()) {
+            // It cannot fail: `proxy` holds the sender.
+            drop(changes.changed().await);
+        }
+    };
     let first_list = async {
-        let mut substitutes = Vec::new();
-        if tokio::time::timeout(SERVER_TIMEOUT, reader.synced()).await.is_err() && !reader.is_synced() {
-            substitutes = local.in_namespace(&service.namespace);
-            substitutes.retain(|slice| slice.service.as_deref() == Some(service.name.as_str()));
-            for slice in &substitutes {
-                proxy.0.change(|table| table.put_slice(Arc::clone(slice)));
-                proxy.0.change(|table| table.set_fetched(&service));
-            }
-            reader.synced().await;
+        tokio::select! {
+            _ = reader.synced() => {}
+            () = has_nearby_endpoints => {}
         }
-        for slice in substitutes.iter().filter(|slice| reader.get(&ObjectKey::of(slice.as_ref())).is_none()) {
-            proxy.0.change(|table| table.remove_slice(slice));
-        }
-        proxy.0.change(|table| table.set_fetched(&service));
+        proxy.change(|table| table.set_fetched(&service));
     };
     stop.run_until_cancelled(futures::future::join(informer.run(stop.clone()), first_list)).await;
 }

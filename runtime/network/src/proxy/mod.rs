@@ -54,7 +54,7 @@ use crate::remote::{BoxedStream, RemotePods};
 use crate::service::PortRef;
 use crate::service::{
     CachedService, CachedSlice, Changes, Endpoint, Frontend, FrontendKind, Locality, PortName, Protocol,
-    ServicePort, ServiceTable, Via,
+    ServicePort, ServiceTable, Slices, Via,
 };
 use crate::threads::Threads;
 use crate::{Cidrs, LocalHandler, LocalPods, Policies, ServiceRange};
@@ -99,6 +99,8 @@ pub struct ProxyConfig {
     pub own_pods: Cidrs,
     /// The services' addresses on this machine.
     pub services: ServiceRange,
+    /// The services' endpoints; it must be empty yet.
+    pub slices: Slices,
     /// The machine's own addresses.
     pub addresses: watch::Receiver<BTreeSet<IpAddr>>,
     /// The load balancer addresses that are on this machine's interfaces now.
@@ -206,7 +208,14 @@ impl Proxy {
             new_sockets: NewSockets::default(),
             config,
         };
-        Ok(Self(Arc::new(inner)))
+        let inner = Arc::new(inner);
+        let proxy = Arc::downgrade(&inner);
+        inner.config.slices.on_change(move |service, slices| {
+            if let Some(proxy) = proxy.upgrade() {
+                proxy.change(|table| table.set_slices(service, slices));
+            }
+        });
+        Ok(Self(inner))
     }
 
     /// A service was added, changed or deleted. When this returns, its sockets are open or closed.
@@ -223,17 +232,9 @@ impl Proxy {
         }
     }
 
-    /// The same for an endpoint slice.
+    /// The same for an endpoint slice of the servers.
     pub fn slice_changed(&self, change: &Change<CachedSlice>) {
-        if let Change::Updated { old, new } = change
-            && old.service != new.service
-        {
-            self.0.change(|table| table.remove_slice(old));
-        }
-        self.0.change(|table| match change {
-            Change::Added(slice) | Change::Updated { new: slice, .. } => table.put_slice(slice.clone()),
-            Change::Deleted(slice) => table.remove_slice(slice),
-        });
+        self.0.config.slices.watched_changed(change);
     }
 
     /// This node was added or changed: it may be in another zone.

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::remote::{BoxedDatagrams, BoxedStream};
+use crate::service::{Neighbours, StatedSlices};
 
 /// A container of this process at one address; it keeps the connections that it gets.
 #[derive(Default)]
@@ -108,6 +109,7 @@ async fn start_before_policies() -> Harness {
         descriptors: sampan_resources::limits::descriptors(),
         memory: sampan_http::buffers::Pools::of(sampan_resources::Consumer::Traffic),
         node: "here".into(),
+        slices: Slices::new("here"),
         mode: crate::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),
         own_pods: "127.42.0.0/24".parse().unwrap(),
@@ -212,8 +214,7 @@ async fn endpoints_on_demand_are_fetched_once_for_the_first_client() {
         }
     });
     let client = kube::Client::new(api, "default");
-    let local = sampan_client::Informer::<CachedSlice>::new(kube::Api::all(client.clone()), "");
-    harness.proxy.fetch_endpoints_on_demand(client, local.reader());
+    harness.proxy.fetch_endpoints_on_demand(client);
     harness.named("unused", at("127.43.9.200", 4901));
     let ports = json!([{"port": 4903, "nodePort": 31903}]);
     harness.named("exposed", json!({"type": "NodePort", "clusterIP": "127.43.9.202", "ports": ports}));
@@ -224,6 +225,31 @@ async fn endpoints_on_demand_are_fetched_once_for_the_first_client() {
     let lists = lists.lock().clone();
     assert!(matches!(&lists[..], [only] if only.contains("%3Dweb&")), "{lists:?}");
     assert!(harness.told.lock().is_empty(), "no pod is asked for");
+}
+
+#[tokio::test]
+async fn without_a_server_the_first_client_gets_the_endpoints_that_the_node_states() {
+    let harness = start().await;
+    let served = pod("127.42.0.2:0").await;
+    let silent = tower::service_fn(|_: http::Request<kube::client::Body>| {
+        std::future::pending::<Result<http::Response<String>, std::convert::Infallible>>()
+    });
+    harness.proxy.fetch_endpoints_on_demand(kube::Client::new(silent, "default"));
+    harness.service(at("127.43.9.203", 4904));
+    let slice = json!({"metadata": {}, "addressType": "IPv4", "ports": [{"port": served.port()}],
+        "endpoints": [{"addresses": [served.ip()], "nodeName": "here"}]});
+    let stated =
+        StatedSlices { slices: vec![Arc::new(serde_json::from_value(slice).unwrap())], is_shared: false };
+    let slices = &harness.proxy.0.config.slices;
+    slices.set_stated(Neighbours::default(), vec![(ObjectKey::new("default", "web"), stated)]);
+    let route = || harness.proxy.route([127, 42, 0, 9].into(), "127.43.9.203:4904".parse().unwrap());
+    assert_eq!(
+        route(),
+        None,
+        "a pod's first connection goes to the proxy, which asks for the other endpoints"
+    );
+    assert_eq!(ask("127.43.9.203:4904", "x").await.unwrap(), format!("{served} x"));
+    assert_eq!(route(), Some(served));
 }
 
 #[tokio::test]

@@ -3,16 +3,18 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Service, ServiceSpec, ServiceStatus};
+use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec, ServiceStatus};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::{Metadata, Resource};
 use sampan_api::ingress::BALANCER_NODE;
 use sampan_api::{from_zero, sites};
+use sampan_client::ObjectKey;
 use serde::Deserialize;
 
 /// The default timeout of session affinity.
@@ -23,6 +25,10 @@ const HTTP2: [&str; 3] = ["kubernetes.io/h2c", "h2c", "grpc"];
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
 /// The label of a slice with its service's name.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
+/// The label and its value on the slices that the servers compute from pods.
+const MANAGED: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "endpointslice-controller.k8s.io");
+/// What the annotations about topology hints begin with.
+const TOPOLOGY: &str = "service.kubernetes.io/topology-";
 
 static DEFAULT_OPTIONS: LazyLock<Options> = LazyLock::new(Options::default);
 
@@ -36,6 +42,8 @@ pub struct CachedService {
     pub addresses: Box<[IpAddr]>,
     /// Its ports.
     pub ports: Box<[CachedPort]>,
+    /// The labels by which it selects its pods. A map would take several times the memory.
+    selector: Box<[(Box<str>, Box<str>)]>,
     /// `None` if all have their defaults.
     options: Option<Box<Options>>,
 }
@@ -67,6 +75,10 @@ pub(crate) struct Options {
     /// Whether `externalTrafficPolicy` is `Local`.
     pub(crate) is_local_outside: bool,
     pub(crate) traffic_distribution: Option<String>,
+    /// Its annotations about topology hints.
+    topology: BTreeMap<String, String>,
+    /// `ipFamilies`, unless that is IPv4 alone.
+    families: Option<Vec<String>>,
     /// The timeout of session affinity.
     pub(crate) affinity: Option<Duration>,
 }
@@ -83,6 +95,8 @@ pub struct CachedPort {
     /// Its node port; 0: none.
     pub(crate) on_nodes: u16,
     pub(crate) speaks_http2: bool,
+    /// A Service's `targetPort`.
+    target: Option<IntOrString>,
 }
 
 /// An EndpointSlice.
@@ -93,6 +107,8 @@ pub struct CachedSlice {
     pub metadata: ObjectMeta,
     /// The name of its Service.
     pub(crate) service: Option<Box<str>>,
+    /// Whether the servers compute it from pods.
+    pub(crate) is_managed: bool,
     pub(crate) ports: Box<[CachedPort]>,
     /// Its endpoints.
     pub endpoints: Box<[CachedEndpoint]>,
@@ -128,6 +144,65 @@ impl CachedService {
     pub(crate) fn options(&self) -> &Options {
         self.options.as_deref().unwrap_or(&DEFAULT_OPTIONS)
     }
+
+    /// Whether it is declared shared with all sites.
+    pub fn is_shared(&self) -> bool {
+        self.options().is_shared
+    }
+
+    /// `spec.selector`.
+    pub fn selector(&self) -> BTreeMap<String, String> {
+        self.selector.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
+    }
+
+    /// A Service with the fields from which its endpoints are computed.
+    pub fn to_service(&self) -> Service {
+        let options = self.options();
+        let port = |port: &CachedPort| ServicePort {
+            name: Some(port.name.to_string()),
+            protocol: Some(port.protocol.to_owned()),
+            port: port.number.into(),
+            target_port: port.target.clone(),
+            ..ServicePort::default()
+        };
+        let spec = ServiceSpec {
+            type_: options.external_name.as_ref().map(|_| "ExternalName".to_owned()),
+            selector: Some(self.selector()),
+            ports: Some(self.ports.iter().map(port).collect()),
+            cluster_ip: self.addresses.first().map(ToString::to_string),
+            ip_families: options.families.clone(),
+            publish_not_ready_addresses: Some(options.publishes_not_ready),
+            traffic_distribution: options.traffic_distribution.clone(),
+            ..ServiceSpec::default()
+        };
+        let metadata = ObjectMeta { annotations: Some(options.topology.clone()), ..self.metadata.clone() };
+        Service { metadata, spec: Some(spec), status: None }
+    }
+}
+
+impl CachedSlice {
+    /// The key of its Service.
+    pub(super) fn service_key(&self) -> Option<ObjectKey> {
+        Some(ObjectKey::new(self.metadata.namespace.as_deref().unwrap_or_default(), self.service.as_deref()?))
+    }
+
+    /// A copy with other endpoints.
+    pub(super) fn with_endpoints(&self, endpoints: Box<[CachedEndpoint]>) -> Arc<Self> {
+        Arc::new(Self {
+            metadata: self.metadata.clone(),
+            service: self.service.clone(),
+            is_managed: self.is_managed,
+            ports: self.ports.clone(),
+            endpoints,
+        })
+    }
+}
+
+impl CachedEndpoint {
+    /// The name of its node; empty if it has none.
+    pub(crate) fn node(&self) -> &str {
+        self.node_name.as_deref().unwrap_or_default()
+    }
 }
 
 impl From<Service> for CachedService {
@@ -138,9 +213,12 @@ impl From<Service> for CachedService {
         let ports = spec.ports.iter().flatten().map(|port| CachedPort {
             on_nodes: number(port.node_port),
             speaks_http2: port.app_protocol.as_deref().is_some_and(|named| HTTP2.contains(&named)),
+            target: port.target_port.clone(),
             ..CachedPort::new(port.name.as_deref(), port.protocol.as_deref(), Some(port.port))
         });
+        let selector = spec.selector.iter().flatten();
         Self {
+            selector: selector.map(|(key, value)| (key.as_str().into(), value.as_str().into())).collect(),
             addresses: parsed(listed.unwrap_or(spec.cluster_ip.as_slice())).as_slice().into(),
             ports: ports.collect(),
             options: (options != *DEFAULT_OPTIONS).then(|| Box::new(options)),
@@ -163,6 +241,8 @@ impl Options {
         let ranges = spec.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty());
         let seconds =
             || spec.session_affinity_config.as_ref()?.client_ip.as_ref()?.timeout_seconds?.try_into().ok();
+        let mut topology = metadata.annotations.clone().unwrap_or_default();
+        topology.retain(|name, _| name.starts_with(TOPOLOGY));
         Self {
             is_headless: is(&spec.cluster_ip, "None"),
             publishes_not_ready: spec.publish_not_ready_addresses == Some(true),
@@ -181,6 +261,8 @@ impl Options {
             is_local_inside: is(&spec.internal_traffic_policy, "Local"),
             is_local_outside: is(&spec.external_traffic_policy, "Local"),
             traffic_distribution: spec.traffic_distribution.clone(),
+            topology,
+            families: spec.ip_families.clone().filter(|families| *families != ["IPv4"]),
             affinity: is(&spec.session_affinity, "ClientIP")
                 .then(|| seconds().map_or(AFFINITY, Duration::from_secs)),
         }
@@ -196,6 +278,7 @@ impl CachedPort {
             number: number(port),
             on_nodes: 0,
             speaks_http2: false,
+            target: None,
         }
     }
 }
@@ -203,12 +286,10 @@ impl CachedPort {
 impl From<EndpointSlice> for CachedSlice {
     fn from(slice: EndpointSlice) -> Self {
         let ports = slice.ports.as_deref().unwrap_or_default().iter();
+        let label = |name: &str| Some(slice.metadata.labels.as_ref()?.get(name)?.as_str());
         Self {
-            service: slice
-                .metadata
-                .labels
-                .as_ref()
-                .and_then(|all| Some(all.get(SERVICE_NAME)?.as_str().into())),
+            service: label(SERVICE_NAME).map(Into::into),
+            is_managed: label(MANAGED.0) == Some(MANAGED.1),
             ports: ports
                 .map(|port| CachedPort::new(port.name.as_deref(), port.protocol.as_deref(), port.port))
                 .collect(),

@@ -3,19 +3,25 @@
 //! Pure: [`ServiceTable`] gets services and endpoint slices, keeps the resulting frontends, and
 //! returns which of them were opened and closed by each change. [`ServicePort::choose`] picks endpoints;
 //! the time is an argument. The proxy and the pods' runtime read the table; nothing here
-//! opens a socket.
+//! opens a socket. The slices come from [`Slices`], where nodes' statements about their own pods override the servers'.
 
 mod build;
 mod cached;
 mod choose;
+mod merge;
+mod pod_summary;
 mod shared;
+mod slices;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub use cached::{CachedEndpoint, CachedPort, CachedService, CachedSlice};
 pub use choose::{Candidates, ServicePort, Via};
+pub use merge::{Neighbours, StatedSlices};
+pub use pod_summary::{NamedPort, PodSummary};
 pub use shared::SharedEndpoints;
+pub use slices::Slices;
 pub use table::{Changes, ServiceTable};
 
 use std::fmt;

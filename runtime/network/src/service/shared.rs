@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use sampan_client::{Change, ObjectKey, SharedInformers};
 
-use super::{CachedService, CachedSlice, Protocol};
+use super::{CachedService, CachedSlice, Protocol, Slices};
 
 type Ports = Vec<(Protocol, SocketAddr)>;
 
@@ -21,16 +21,15 @@ impl SharedEndpoints {
         self.0.read().values().any(|ports| ports.contains(&(protocol, address)))
     }
 
-    /// Keeps them up to date with the Services and slices of `informers`.
-    pub fn follow(&self, node: &str, informers: &mut SharedInformers) {
-        let (services, slices) = (informers.reader::<CachedService>(), informers.reader::<CachedSlice>());
+    /// Keeps them up to date with the Services of `informers`, and with `slices`.
+    pub fn follow(&self, node: &str, slices: &Slices, informers: &mut SharedInformers) {
+        let (services, current) = (informers.reader::<CachedService>(), slices.clone());
         let (shared, node) = (self.clone(), node.to_owned());
         let update = Arc::new(move |key: ObjectKey| {
-            // The lock comes first, so that the handlers of the two informers cannot store an older state last.
+            // The lock comes first, so that the two handlers cannot store an older state last.
             let mut shared = shared.0.write();
             if services.get(&key).is_some_and(|service| service.options().is_shared) {
-                let mut slices = slices.in_namespace(&key.namespace);
-                slices.retain(|slice| slice.service.as_deref() == Some(key.name.as_str()));
+                let slices = current.of_service(&key);
                 shared.insert(key, slices.iter().flat_map(|slice| ports_on(&node, slice)).collect());
             } else {
                 shared.remove(&key);
@@ -38,15 +37,7 @@ impl SharedEndpoints {
         });
         let by_service = Arc::clone(&update);
         informers.on_change(move |change: &Change<CachedService>| by_service(change.key()));
-        informers.on_change(move |change: &Change<CachedSlice>| {
-            let former = match change {
-                Change::Updated { old, new } if old.service != new.service => old.service.as_deref(),
-                _ => None,
-            };
-            for service in former.into_iter().chain(change.object().service.as_deref()) {
-                update(ObjectKey::new(change.key().namespace, service));
-            }
-        });
+        slices.on_change(move |service, _| update(service.clone()));
     }
 
     /// As if a shared Service had these endpoints, and there were no other.

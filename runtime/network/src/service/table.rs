@@ -138,15 +138,6 @@ impl ServiceTable {
         self.rebuild(key)
     }
 
-    /// Removes the slices of a deleted service.
-    pub(crate) fn forget_endpoints(&mut self, key: &ObjectKey) -> Changes {
-        let mut changes = Changes::default();
-        for slice in self.services.get(key).map(|entry| entry.slices.clone()).unwrap_or_default() {
-            merge(&mut changes, self.remove_slice(&slice));
-        }
-        changes
-    }
-
     /// Adds or replaces a service.
     pub fn put_service(&mut self, service: Arc<CachedService>) -> Changes {
         let key = ObjectKey::of(service.as_ref());
@@ -158,33 +149,21 @@ impl ServiceTable {
     pub fn remove_service(&mut self, key: &ObjectKey) -> Changes {
         if let Some(entry) = self.services.get_mut(key) {
             entry.service = None;
+            entry.is_fetched = false;
         }
         self.rebuild(key)
     }
 
-    /// Adds or replaces an endpoint slice. If it was another service's before, that version must have been removed.
-    pub fn put_slice(&mut self, slice: Arc<CachedSlice>) -> Changes {
-        self.replace_slice(&slice.clone(), Some(slice))
-    }
-
-    /// An endpoint slice was deleted.
-    pub fn remove_slice(&mut self, slice: &CachedSlice) -> Changes {
-        self.replace_slice(slice, None)
-    }
-
-    fn replace_slice(&mut self, slice: &CachedSlice, new: Option<Arc<CachedSlice>>) -> Changes {
-        let Some(service) = slice.service.as_deref() else { return Changes::default() };
-        let service = ObjectKey::new(slice.metadata.namespace.clone().unwrap_or_default(), service);
-        let slices = &mut self.services.entry(service.clone()).or_default().slices;
-        let old = slices.iter().position(|held| held.metadata.name == slice.metadata.name);
-        let old = old.map(|at| slices.swap_remove(at));
-        if let Some(new) = new {
-            slices.reserve_exact(1);
-            slices.push(new);
+    /// Replaces all endpoint slices of a service.
+    pub fn set_slices(&mut self, service: &ObjectKey, slices: &[Arc<CachedSlice>]) -> Changes {
+        // The new ones are counted first, so that an address which only moves to another slice is not gone.
+        for slice in slices {
             self.count(slice, true);
         }
-        let gone = old.map(|old| self.count(&old, false)).unwrap_or_default();
-        Changes { gone, ..self.rebuild(&service) }
+        let entry = self.services.entry(service.clone()).or_default();
+        let old = std::mem::replace(&mut entry.slices, slices.to_vec());
+        let gone = old.iter().flat_map(|slice| self.count(slice, false)).collect();
+        Changes { gone, ..self.rebuild(service) }
     }
 
     /// Adds or removes a slice's addresses in the count; returns those that are in no slice any more.
@@ -212,8 +191,12 @@ impl ServiceTable {
         let (ports, frontends) = match &entry.service {
             Some(service) => {
                 let (node, zone) = (&self.node, self.zone.as_deref());
-                let is_unfetched = self.on_demand && !entry.is_fetched && service.clients_can_wait();
-                let known = ServiceInputs { key, service, slices: &entry.slices, node, zone, is_unfetched };
+                // The slices of a headless service always come, for DNS.
+                let is_on_demand = self.on_demand && !service.addresses.is_empty();
+                let is_unfetched = is_on_demand && !entry.is_fetched && service.clients_can_wait();
+                // Pods would connect to the nearby endpoints directly, and the others would never be fetched.
+                let slices = if is_unfetched { &[] } else { entry.slices.as_slice() };
+                let known = ServiceInputs { key, service, slices, node, zone, is_unfetched };
                 let ports = known.ports(&entry.ports);
                 let frontends = known.frontends(&ports);
                 (ports, frontends)

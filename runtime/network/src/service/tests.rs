@@ -43,11 +43,11 @@ fn slice(table: &mut ServiceTable, service: &str, endpoints: &[(&str, &str, &str
 }
 
 fn ports_slice(table: &mut ServiceTable, service: &str, endpoints: Value, ports: Value) -> Changes {
-    table.put_slice(slice_of(service, endpoints, ports))
+    table.set_slices(&key(service), &[slice_of(service, endpoints, ports)])
 }
 
 fn remove_slice(table: &mut ServiceTable, service: &str) -> Changes {
-    table.remove_slice(&slice_of(service, json!([]), json!([])))
+    table.set_slices(&key(service), &[])
 }
 
 fn slice_of(service: &str, endpoints: Value, ports: Value) -> Arc<super::CachedSlice> {

@@ -106,6 +106,9 @@ sampan_util::by_system! {
     /// Tells an interface's neighbours that the machine has an address now.
     pub(crate) fn announce(interface: &str, address: IpAddr) -> io::Result<()>;
 
+    /// Asks an interface's network whether another machine has an address. Blocks for less than a second.
+    pub(crate) fn is_address_in_use(interface: &str, address: IpAddr) -> io::Result<bool>;
+
     /// Creates a [`Device`], and the route for `cluster` through it. The first address of `own` is the source of packets
     /// that the machine itself, not a pod, sends to pods of other nodes.
     pub(crate) fn device(cluster: Cidrs, own: Cidrs, mtu: u16) -> Result<Box<dyn Device>, DeviceError>;

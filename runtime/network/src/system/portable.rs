@@ -45,6 +45,10 @@ pub(super) fn announce(_: &str, _: IpAddr) -> io::Result<()> {
     unsupported()
 }
 
+pub(super) fn is_address_in_use(_: &str, _: IpAddr) -> io::Result<bool> {
+    unsupported()
+}
+
 pub(super) fn device(_: Cidrs, _: Cidrs, _: u16) -> Result<Box<dyn Device>, DeviceError> {
     unsupported().map_err(DeviceError::SetUp)
 }

@@ -6,15 +6,19 @@ use jiff::Timestamp;
 use sampan_api::selector::{LabelSelector, SelectorError};
 
 use crate::records;
+use crate::restore::DOWNGRADE_PREFIX;
 use crate::sites::Site;
 use crate::spec::Spec;
 use crate::state::{
     Assignment, PendingEvent, Revision, RevisionKey, Rollout, SiteCounts, SiteSummary, Status, Step,
+    compare_versions,
 };
-use crate::waves::{Member, Policy, Progress, Verdict};
+use crate::waves::{Member, Policy, Progress, Tally, Verdict};
 
 /// The variable with a site's name, unless the site sets it.
 const NAME_VARIABLE: &str = "SITE";
+/// How many of the sites that are ahead the message names. The status has all.
+const MAX_NAMED: usize = 3;
 
 /// The fields of a spec that choose sites.
 pub(super) struct Selection {
@@ -75,7 +79,7 @@ impl Selection {
 
 impl SiteState {
     /// Whether any of its nodes is ready.
-    pub(super) fn is_reachable(&self) -> bool {
+    fn is_reachable(&self) -> bool {
         self.nodes.iter().any(|node| node.is_ready)
     }
 
@@ -102,6 +106,20 @@ impl<'a> Observed<'a> {
         self.sites.iter().filter(|(_, state)| self.selection.selector.matches(&state.site.labels))
     }
 
+    /// The version by which a site is ahead of a restored database.
+    fn reported(&self, state: &'a SiteState) -> Option<&'a String> {
+        state.site.ahead.get(self.release)
+    }
+
+    /// Whether a site's update can advance. One that is ahead catches up without its nodes, which are refused.
+    pub(super) fn can_work_on(&self, state: &SiteState) -> bool {
+        state.is_reachable() || state.site.ahead.contains_key(self.release)
+    }
+
+    fn is_held_or_pinned(&self, state: &SiteState) -> bool {
+        state.site.is_held || state.site.pins.contains_key(self.release)
+    }
+
     /// Whether the revision in the waves would be a downgrade for a site, and the spec allows none.
     fn forbids_target(&self, status: &Status, state: &SiteState) -> bool {
         !self.spec.allow_downgrade
@@ -114,23 +132,32 @@ impl<'a> Observed<'a> {
         status: &Status,
         name: &'a str,
         state: &'a SiteState,
-        target: &RevisionKey,
+        newest: &Revision,
         now: Timestamp,
     ) -> Member<'a> {
+        let target = &newest.key();
         let opening = self.spec.window.in_zone(state.site.time_zone()).next_opening(now);
         let is_window_open = opening == Ok(None);
         let none = SiteSummary::default();
-        let summary = state.summary.as_ref().unwrap_or(&none);
+        let reported = self.reported(state);
+        // Until a SiteRelease has taken in its nodes' report, it tells only what the backup had.
+        let summary = state.summary.as_ref();
+        let summary =
+            summary.filter(|summary| reported.is_none() || summary.lowest_version.as_ref() == reported);
+        let summary = summary.unwrap_or(&none);
+        let lowest = reported.or(summary.lowest_version.as_ref());
+        let is_beyond = lowest.is_some_and(|lowest| compare_versions(lowest, &newest.bundle.version).is_gt());
         let failure = summary.failures.iter().find(|(key, _)| key == target).map(|(_, why)| why.clone());
         let step = summary.next.as_ref().filter(|(key, _)| key == target).map(|(_, step)| *step);
         // A site whose downloads wait for the next month must neither hold up its wave nor miss its time limit.
         let has_images =
             summary.running.as_ref() == Some(target) || step.is_some_and(|step| step > Step::Preparing);
-        let is_online = state.is_online() && (has_images || failure.is_some() || !state.is_capped());
+        let can_update = state.is_online() && (has_images || failure.is_some() || !state.is_capped());
+        let is_online = can_update || reported.is_some();
         let progress =
             match (failure.or(opening.err().filter(|_| is_online).map(|error| error.to_string())), step) {
                 _ if summary.running.as_ref() == Some(target) => Progress::Succeeded,
-                _ if state.site.is_held || state.site.pins.contains_key(self.release) => Progress::Excluded,
+                _ if is_beyond || self.is_held_or_pinned(state) => Progress::Excluded,
                 _ if self.forbids_target(status, state) => Progress::Excluded,
                 (Some(why), _) => Progress::Failed(why),
                 (None, Some(Step::Applying)) => Progress::Working,
@@ -146,12 +173,13 @@ impl<'a> Observed<'a> {
 /// Advances the waves, and records what the sites have.
 pub(super) fn decide(status: &mut Status, observed: &Observed<'_>, now: Timestamp) -> Vec<PendingEvent> {
     status.begin_waves();
-    let (mut events, newest) = (Vec::new(), status.newest().cloned());
+    let mut events = accept_replaced(status, observed);
+    let newest = status.newest().cloned();
     if let Some(newest) = &newest {
-        let (key, version) = (newest.key(), &newest.bundle.version);
+        let version = &newest.bundle.version;
         let members: Vec<_> = observed
             .selected()
-            .map(|(name, state)| observed.member(status, name, state, &key, now))
+            .map(|(name, state)| observed.member(status, name, state, newest, now))
             .collect();
         let rollout = status.rollout.get_or_insert_default();
         let wave = rollout.waves.current();
@@ -175,7 +203,71 @@ pub(super) fn decide(status: &mut Status, observed: &Observed<'_>, now: Timestam
         events.extend(verdict.into_iter().flat_map(|verdict| status.conclude_waves(&verdict, now)));
     }
     record_needs(status.rollout.get_or_insert_default(), observed);
+    record_ahead(status.rollout.get_or_insert_default(), observed);
     events
+}
+
+/// Makes the latest replaced revision good that the sites have proven.
+fn accept_replaced(status: &mut Status, observed: &Observed<'_>) -> Vec<PendingEvent> {
+    let mut replaced = status.rollout.iter().flat_map(|rollout| &rollout.replaced);
+    let proven =
+        replaced.find(|revision| observed.selection.policy.accepts_replaced(tally(revision, observed)));
+    match proven.cloned() {
+        Some(proven) => status.accept_replaced(&proven),
+        None => Vec::new(),
+    }
+}
+
+/// How the sites that follow the Release stand to a revision. Those that have gone on to a later one do not count.
+fn tally(revision: &Revision, observed: &Observed<'_>) -> Tally {
+    let (key, none) = (revision.key(), SiteSummary::default());
+    let mut tally = Tally::default();
+    for (_, state) in observed.selected() {
+        if state.nodes.is_empty() || observed.is_held_or_pinned(state) {
+            continue;
+        }
+        let summary = state.summary.as_ref().unwrap_or(&none);
+        let is_later = |version: &String| compare_versions(version, &revision.bundle.version).is_gt();
+        if summary.running.as_ref() == Some(&key) {
+            tally.succeeded += 1;
+        } else if summary.failures.iter().any(|(failed, _)| *failed == key) {
+            tally.failed += 1;
+        } else if !summary.version.as_ref().is_some_and(is_later) {
+            tally.behind += 1;
+            tally.behind_and_online += usize::from(state.is_online());
+        }
+    }
+    tally
+}
+
+/// Names the sites that are ahead, and the way on. A restore may have lost the labels that selected one.
+fn record_ahead(rollout: &mut Rollout, observed: &Observed<'_>) {
+    let ahead = observed
+        .sites
+        .iter()
+        .filter_map(|(name, state)| Some((name.clone(), observed.reported(state)?.clone())));
+    rollout.ahead = ahead.collect();
+    let is_selected = |name: &String| observed.selected().any(|(selected, _)| selected == name);
+    let named = rollout.ahead.iter().take(MAX_NAMED).map(|(name, version)| {
+        let is_held = observed.sites.get(name).is_some_and(|state| state.site.is_held);
+        let remark = match (is_selected(name), is_held) {
+            (false, _) => " and is not selected",
+            (true, true) => " and is held: check its variables, and then remove the hold",
+            (true, false) => "",
+        };
+        format!("{name} runs version {version}{remark}")
+    });
+    let mut named = Vec::from_iter(named).join(", ");
+    if rollout.ahead.len() > MAX_NAMED {
+        named = format!("{named}, and {} more", rollout.ahead.len() - MAX_NAMED);
+    }
+    rollout.ahead_message = rollout.ahead.first_key_value().map(|(site, version)| {
+        let (namespace, release) = (sampan_api::sites::namespace(site), observed.release);
+        format!(
+            "sites are ahead of the restored database, and stay as they are ({named}): apply that bundle or a newer one, \
+             or let a site go back with 'kubectl annotate namespace {namespace} {DOWNGRADE_PREFIX}{release}={version}'"
+        )
+    });
 }
 
 /// Records the variables of the sites that have missed the time limit. A change of them allows another attempt.
@@ -197,9 +289,13 @@ fn is_unready(member: &Member<'_>, observed: &Observed<'_>) -> bool {
 
 fn count(rollout: &Rollout, members: &[Member<'_>], observed: &Observed<'_>) -> SiteCounts {
     let mut counts = SiteCounts { total: members.len(), ..SiteCounts::default() };
+    let has_no_node =
+        |member: &Member<'_>| observed.sites.get(member.name).is_none_or(|state| state.nodes.is_empty());
     for member in members {
         counts.not_ready += usize::from(is_unready(member, observed));
         match member.progress {
+            // Its objects are those of the revision, but nothing runs them.
+            Progress::Succeeded if has_no_node(member) => counts.offline += 1,
             Progress::Succeeded => counts.updated += 1,
             Progress::Excluded => counts.held += 1,
             Progress::Failed(_) => counts.failed += 1,
@@ -216,11 +312,17 @@ fn count(rollout: &Rollout, members: &[Member<'_>], observed: &Observed<'_>) -> 
 fn describe(counts: SiteCounts, members: &[Member<'_>], observed: &Observed<'_>) -> String {
     let failed = members.iter().find(|member| matches!(member.progress, Progress::Failed(_)));
     let unready = members.iter().find(|member| is_unready(member, observed));
+    let is_ahead = |member: &&Member<'_>| {
+        let state = observed.sites.get(member.name);
+        member.progress == Progress::Excluded && state.is_some_and(|state| observed.reported(state).is_some())
+    };
+    let ahead = members.iter().filter(is_ahead).count();
     let parts = [
         (counts.not_ready, "not ready", unready),
         (counts.updating, "updating", None),
         (counts.offline, "offline", None),
-        (counts.held, "held or pinned", None),
+        (counts.held - ahead, "held or pinned", None),
+        (ahead, "ahead", None),
         (counts.failed, "failed", failed),
     ];
     let parts =
@@ -254,6 +356,7 @@ pub(super) fn assign(status: &Status, observed: &Observed<'_>, name: &str, state
     variables.entry(NAME_VARIABLE.to_owned()).or_insert_with(|| name.to_owned());
     let resting = Assignment {
         is_selected: observed.selection.selector.matches(&state.site.labels),
+        reported: observed.reported(state).cloned(),
         is_suspended: true,
         variables,
         time_zone: state.site.time_zone().map(str::to_owned),

@@ -226,7 +226,7 @@ impl Fleet {
     /// Starts and ends the tasks of sites, and wakes those for which something has changed.
     fn tell_sites(&mut self, status: &Status, observed: &Observed<'_>) {
         let mut before = std::mem::take(&mut self.tasks);
-        for (name, state) in observed.sites.iter().filter(|(_, state)| state.is_reachable()) {
+        for (name, state) in observed.sites.iter().filter(|(_, state)| observed.can_work_on(state)) {
             let assignment = assign(status, observed, name, state);
             if !assignment.is_selected && state.summary.is_none() {
                 continue;

@@ -92,7 +92,7 @@ impl Cluster {
         decide(&mut self.status, &observed, self.now);
         stored(&mut self.status);
         let mut switched = String::new();
-        for (name, state) in self.sites.iter().filter(|(_, state)| state.is_reachable()) {
+        for (name, state) in self.sites.iter().filter(|(_, state)| observed.can_work_on(state)) {
             let (assignment, status) = (
                 assign(&self.status, &observed, name, state),
                 self.statuses.entry(name.clone()).or_default(),
@@ -296,7 +296,9 @@ fn a_stop_withdraws_the_update_from_sites_that_wait_for_their_window() {
     assert_eq!(cluster.statuses["a"].phase, "Waiting");
     cluster.broken = "3";
     assert_eq!(cluster.release("3"), ["b"]);
-    assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), ("12", "Ready"));
+    // Version 2 has become good, so the site waits for that one.
+    assert_eq!(cluster.statuses["a"].next.as_ref().unwrap().revision.bundle.version, "2");
+    assert_eq!(cluster.versions(), "12");
 }
 
 #[test]
@@ -521,4 +523,100 @@ fn a_version_that_was_applied_twice_still_stops_being_good() {
     cluster.break_in_probation("a");
     cluster.settle();
     assert_eq!(cluster.status.current.unwrap().bundle.version, "1");
+}
+
+#[test]
+fn a_replaced_version_becomes_good_if_most_sites_run_it() {
+    // The sites that hold up the waves of version 2, and what a new site gets when version 3 has failed.
+    for (stalled, expected) in [("e", "2"), ("de", "2"), ("c", "2"), ("bc", "1"), ("a", "1")] {
+        let mut cluster = Cluster::running("abcde");
+        if stalled == "c" {
+            cluster.site("e").is_held = true;
+        }
+        cluster.stalled = stalled;
+        cluster.release("2");
+        cluster.says("RollingOut", "version 2");
+        (cluster.stalled, cluster.broken) = ("", "3");
+        cluster.release("3");
+        cluster.plug("f", true);
+        cluster.settle();
+        assert!(cluster.versions().ends_with(expected), "{stalled}: {}", cluster.versions());
+    }
+}
+
+#[test]
+fn a_version_that_is_replaced_during_its_trials_becomes_good_by_their_outcome() {
+    let mut cluster = Cluster::new("ab", json!({"siteSelector": {}}));
+    cluster.release("1");
+    cluster.offer("2");
+    cluster.run_until("a", Step::Verifying);
+    cluster.broken = "3";
+    cluster.release("3");
+    assert_eq!(cluster.status.current.unwrap().bundle.version, "2");
+}
+
+#[test]
+fn a_replaced_version_does_not_pass_the_disruption_budget() {
+    let policy = json!({"disruptionBudget": {"maxUnavailable": 1}});
+    let mut cluster = Cluster::new("abcd", json!({"siteSelector": {}, "rolloutPolicy": policy}));
+    cluster.release("1");
+    cluster.stalled = "c";
+    cluster.release("2");
+    (cluster.stalled, cluster.broken) = ("", "3");
+    cluster.release("3");
+    assert_eq!(cluster.versions(), "2211");
+}
+
+#[test]
+fn a_site_without_nodes_does_not_count_as_updated() {
+    let mut cluster = Cluster::running("ab");
+    for (name, counts, is_ready) in [("a", "1 of 2 sites, 1 offline", true), ("b", "0 of 2 sites", false)] {
+        cluster.sites.get_mut(name).unwrap().nodes.clear();
+        cluster.settle();
+        cluster.says("Ready", counts);
+        assert_eq!(cluster.status.progress("digest of 1") == Progress::Ready, is_ready);
+    }
+}
+
+/// A database with version 1, whose site `b` has reported version 3, and is refused.
+fn restored() -> Cluster {
+    let mut cluster = Cluster::running("ab");
+    cluster.plug("b", false);
+    cluster.site("b").ahead.insert("shop".into(), "3".into());
+    cluster
+}
+
+#[test]
+fn after_a_restore_a_site_gets_no_version_below_its_own() {
+    let mut cluster = restored();
+    cluster.spec.allow_downgrade = true;
+    assert!(cluster.settle().is_empty());
+    cluster.says("Ahead", "(b runs version 3)");
+    cluster.says("Ahead", "namespace site-b downgrade.sampan.dev/shop=3");
+    assert_eq!(cluster.release("2"), ["a"]);
+    cluster.says("Ahead", "version 2 runs at 1 of 2 sites, 1 ahead");
+    assert_eq!(cluster.release("3"), ["a", "b"]);
+}
+
+#[test]
+fn a_site_whose_update_fails_after_a_restore_does_not_go_back_to_the_backups_version() {
+    let mut cluster = restored();
+    cluster.site("b").variables.insert("BROKEN".into(), String::new());
+    cluster.offer("4");
+    cluster.run_until("b", Step::Verifying);
+    cluster.statuses.get_mut("b").unwrap().ahead.as_mut().unwrap().is_admitted = true;
+    cluster.site("b").ahead.clear();
+    cluster.plug("b", true);
+    cluster.settle();
+    assert_eq!((cluster.versions().as_str(), cluster.statuses["b"].phase.as_str()), ("44", "Failed"));
+}
+
+#[test]
+fn a_site_that_may_go_back_after_a_restore_gets_the_good_version() {
+    let mut cluster = restored();
+    cluster.settle();
+    cluster.site("b").ahead.clear();
+    cluster.plug("b", true);
+    assert_eq!((cluster.settle(), cluster.versions()), (vec!["b".into()], "11".into()));
+    cluster.says("Ready", "2 of 2");
 }

@@ -4,6 +4,8 @@
 //! repeated, so a new leader goes on where the last one was killed. Nothing that runs is touched before
 //! [`Step::Applying`]; from there on an update ends only by [`Step::Pruning`] or by [`Step::Restoring`].
 
+mod ahead;
+mod missing;
 mod offer;
 mod probation;
 mod rejection;
@@ -26,9 +28,11 @@ use serde_json::Value;
 
 use crate::error::ReleaseError;
 
-pub(crate) use offer::UNVERSIONED;
+pub(crate) use ahead::Ahead;
+pub(crate) use missing::{Input, InputKind};
 pub use offer::{OfferError, Permission};
-pub(crate) use probation::{Probation, ProbationLimits, Stopwatch};
+pub(crate) use offer::{UNVERSIONED, compare_versions};
+pub(crate) use probation::{Probation, ProbationLimits, ProbationTally, Stopwatch};
 pub(crate) use rollout::{Rollout, SiteCounts};
 pub(crate) use site::{Assignment, RevisionKey, SiteSummary, split_variables};
 pub(crate) use summary::Progress;
@@ -83,6 +87,9 @@ pub(crate) struct Status {
     /// Why the site does not follow its Release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) restriction: Option<String>,
+    /// Present from when the site's nodes report a higher version than a restored database has, until an update succeeds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ahead: Option<Ahead>,
     /// Whether `current` is a site's first release, whose trial another update has ended.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unproven: bool,
@@ -167,6 +174,9 @@ pub(crate) struct Failure {
     pub(crate) variables: Option<String>,
     pub(crate) message: String,
     pub(crate) time: Timestamp,
+    /// The objects whose creation ends this rejection.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) missing: Vec<Input>,
 }
 
 /// An event to record.
@@ -366,6 +376,7 @@ impl Status {
                 }
             }
             (_, Report::Failed(why)) => return self.fail(observed, why, now),
+            (Step::Checking, Report::Missing(missing)) => return self.reject_for(observed, missing, now),
             (Step::Preparing, Report::LeftoversRemoved) => next.has_leftovers = false,
             (Step::Preparing, Report::Prepared(naming, pinned)) => {
                 (next.revision.naming, next.revision.pinned) = (*naming, pinned.clone());
@@ -381,7 +392,7 @@ impl Status {
                     switch.clone();
                 next.begin(Step::Applying, Hooks::of(switch.pre_hooks, now), now);
                 // Restarts from here on are not the running release's fault.
-                self.probation.iter_mut().for_each(|probation| probation.pods = None);
+                self.probation.iter_mut().for_each(|probation| probation.tally.pods = None);
                 return PendingEvent::normal("Applying", format!("Applying {name}"));
             }
             (Step::Verifying, Report::Hooks(None)) => next.begin(Step::Pruning, None, now),
@@ -424,7 +435,9 @@ impl Status {
     fn succeed(&mut self, update: &Update, now: Timestamp) {
         let revision = &update.revision;
         if let Some(fallback) = self.fallback().cloned() {
-            self.probation = Some(Probation::new(fallback, update, self.probation.take(), now));
+            let mut probation = Probation::new(fallback, update, self.probation.take(), now);
+            probation.keeps_tags = self.site.is_some();
+            self.probation = Some(probation);
         }
         self.failed.retain(|failure| !failure.concerns(revision));
         self.take_available(revision);
@@ -442,6 +455,7 @@ impl Status {
             variables: Some(revision.variables.clone()),
             message: why.to_owned(),
             time: now,
+            missing: Vec::new(),
         };
         if !update.has_switched() {
             self.rejected.insert(0, failure);

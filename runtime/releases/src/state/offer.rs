@@ -52,9 +52,14 @@ pub enum OfferError {
     },
 }
 
-fn compare(one: &Bundle, other: &Bundle) -> Ordering {
-    let parse = |bundle: &Bundle| bundle.version.parse::<sampan_bundle::Version>().ok();
+/// The order of two bundles' versions.
+pub(crate) fn compare_versions(one: &str, other: &str) -> Ordering {
+    let parse = |version: &str| version.parse::<sampan_bundle::Version>().ok();
     parse(one).cmp(&parse(other))
+}
+
+fn compare(one: &Bundle, other: &Bundle) -> Ordering {
+    compare_versions(&one.version, &other.version)
 }
 
 impl Status {

@@ -34,6 +34,17 @@ pub(crate) struct Probation {
     /// The probation of the same bundle that a change of the variables has interrupted. It goes on if they are rolled back.
     #[serde(default)]
     interrupted: Option<Box<Self>>,
+    /// Whether the plain names of images stay the fallback's until it ends, so that nodes can go back without a server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) keeps_tags: bool,
+    #[serde(flatten)]
+    pub(super) tally: ProbationTally,
+}
+
+/// What has been observed during a probation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ProbationTally {
     #[serde(default)]
     seconds: u64,
     /// By how much the time without readiness exceeds the time with it that has followed.
@@ -100,16 +111,36 @@ impl Probation {
         let interrupted = open.filter(|_| fallback.bundle.digest == *digest).and_then(|open| {
             if open.fallback.bundle.digest == *digest { open.interrupted } else { Some(Box::new(open)) }
         });
-        Self { fallback, snapshot, exempt, since, interrupted, seconds: 0, unready_seconds: 0, pods: None }
+        Self {
+            fallback,
+            snapshot,
+            exempt,
+            since,
+            interrupted,
+            keeps_tags: false,
+            tally: ProbationTally::default(),
+        }
     }
 
     /// This probation, and the one that it has interrupted.
     pub(crate) fn chain(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(self.interrupted.as_deref())
     }
+}
+
+impl ProbationTally {
+    /// Whether the probation goes on after a sample. A fault that has begun in time gets its verdict.
+    pub(crate) fn is_open(&self, sample: &Sample, terms: ProbationLimits) -> bool {
+        self.seconds < terms.period.as_secs() || sample.fault.is_some()
+    }
 
     /// Takes in a sample; returns why the release is broken, if it is.
-    fn observe(&mut self, sample: &Sample, lap: ProbationInterval, terms: ProbationLimits) -> Option<String> {
+    pub(crate) fn observe(
+        &mut self,
+        sample: &Sample,
+        lap: ProbationInterval,
+        terms: ProbationLimits,
+    ) -> Option<String> {
         self.seconds += lap.seconds;
         self.unready_seconds = if lap.was_faulty {
             self.unready_seconds + lap.seconds
@@ -186,19 +217,28 @@ impl Status {
         let Some(mut probation) = self.probation.take().filter(is_recent) else {
             return Vec::new();
         };
-        let (Some(why), Some(broken)) = (probation.observe(sample, lap, terms), self.current.clone()) else {
-            // A fault that has begun in time gets its verdict.
-            let is_open = probation.seconds < terms.period.as_secs() || sample.fault.is_some();
-            self.probation = is_open.then_some(probation);
+        let why = probation.tally.observe(sample, lap, terms);
+        if why.is_some() || probation.tally.is_open(sample, terms) {
+            self.probation = Some(probation);
+        }
+        why.map(|why| self.break_probation(&format!("it broke during its probation: {why}"), now))
+            .unwrap_or_default()
+    }
+
+    /// Begins the rollback of the running release, which is in its probation.
+    pub(crate) fn break_probation(&mut self, why: &str, now: Timestamp) -> Vec<PendingEvent> {
+        let (Some(probation), Some(broken)) = (self.probation.take(), self.current.clone()) else {
             return Vec::new();
         };
-        let Probation { mut fallback, snapshot, exempt, interrupted, .. } = probation;
+        let Probation { mut fallback, snapshot, exempt, interrupted, keeps_tags, .. } = probation;
         self.probation = interrupted.map(|earlier| *earlier);
-        // The plain names of these images have the broken release's content by now.
-        fallback.pinned.extend(broken.pinned.iter().cloned());
+        if !keeps_tags {
+            // The plain names of these images have the broken release's content by now.
+            fallback.pinned.extend(broken.pinned.iter().cloned());
+        }
         self.previous.take_if(|previous| previous.digest == fallback.bundle.digest);
         let update = Update { snapshot, exempt, ..Update::new(broken, Step::Verifying, now) };
         (self.current, self.next, self.source_change) = (Some(fallback), Some(update.clone()), None);
-        self.fail(&update, &format!("it broke during its probation: {why}"), now)
+        self.fail(&update, why, now)
     }
 }

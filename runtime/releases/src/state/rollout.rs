@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Bundle, PendingEvent, Revision, RevisionKey, Status, Step, Update};
+use super::{Bundle, PendingEvent, Progress, Revision, RevisionKey, Status, Step, Update, compare_versions};
 use crate::waves::{Verdict, Waves};
 
 /// How many abandoned revisions are remembered.
 const MAX_ABANDONED: usize = 64;
+/// How many of them can still become good.
+const MAX_REPLACED: usize = 8;
 
 /// The progress at the sites. Servers of version 0.4 ignore it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +29,15 @@ pub(crate) struct Rollout {
     /// has passed, because it may still stop being good.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) abandoned: Vec<RevisionKey>,
+    /// Those of them that a later version has replaced while their waves were running, the latest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replaced: Vec<Revision>,
+    /// The sites that have higher versions than a restored database knew, each with its version.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) ahead: BTreeMap<String, String>,
+    /// The same as a message, with the way on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ahead_message: Option<String>,
     /// The sites that have missed the time limit, each with the key of the variables that it had then.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) late: BTreeMap<String, String>,
@@ -35,6 +46,9 @@ pub(crate) struct Rollout {
     pub(crate) variables: BTreeSet<String>,
     /// Why the selector or the policy cannot be used.
     pub(crate) invalid: Option<String>,
+    /// Whether the target was the update in progress at the last decision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_running: bool,
     pub(crate) is_stopped: bool,
     pub(crate) message: String,
 }
@@ -48,7 +62,7 @@ pub(crate) struct SiteCounts {
     pub(crate) updating: usize,
     pub(crate) failed: usize,
     pub(crate) offline: usize,
-    /// Held or pinned.
+    /// Held, pinned, or ahead of the revision.
     pub(crate) held: usize,
     /// How many of the updated ones are online and not ready.
     pub(crate) not_ready: usize,
@@ -60,6 +74,20 @@ impl Rollout {
     /// The phase and the message while no revision is in the waves.
     pub(super) fn phase_at_rest(&self) -> (&'static str, String) {
         (if self.sites.not_ready > 0 { "NotReady" } else { "Ready" }, self.message.clone())
+    }
+
+    /// What has become of the good revision at the sites.
+    pub(super) fn progress(&self) -> Progress {
+        if self.sites.updated == 0 {
+            Progress::Failed(format!(
+                "no site runs it: {}",
+                self.ahead_message.as_ref().unwrap_or(&self.message)
+            ))
+        } else if self.sites.not_ready > 0 {
+            Progress::Unready(self.message.clone())
+        } else {
+            Progress::Ready
+        }
     }
 
     /// Whether the waves belong to this revision.
@@ -119,7 +147,23 @@ impl Status {
     pub(crate) fn begin_waves(&mut self) {
         let mut abandoned = self.ahead_of_good();
         let rollout = self.rollout.get_or_insert_default();
-        let Some(next) = self.next.as_ref().filter(|next| !rollout.is_for(&next.revision)) else { return };
+        let Some(next) = self.next.as_ref() else {
+            // The waves have passed, or the source has withdrawn their revision.
+            rollout.replaced.clear();
+            rollout.is_running = false;
+            return;
+        };
+        let was_running = std::mem::replace(&mut rollout.is_running, true) && !rollout.is_stopped;
+        if rollout.is_for(&next.revision) {
+            return;
+        }
+        if let Some(target) = rollout.target.take().filter(|_| was_running) {
+            rollout.replaced.insert(0, target);
+        }
+        // A lower version, or the same with other variables, withdraws a revision.
+        let version = &next.revision.bundle.version;
+        rollout.replaced.retain(|replaced| compare_versions(&replaced.bundle.version, version).is_lt());
+        rollout.replaced.truncate(MAX_REPLACED);
         abandoned.retain(|key| *key != next.revision.key());
         abandoned.truncate(MAX_ABANDONED);
         (rollout.target, rollout.abandoned) = (Some(next.revision.clone()), abandoned);
@@ -127,6 +171,23 @@ impl Status {
         if self.current.as_ref().is_some_and(|current| rollout.is_for(current)) {
             rollout.before.clone_from(&self.current);
         }
+    }
+
+    /// Makes one of the replaced revisions the good one. The sites of earlier ones follow it.
+    pub(crate) fn accept_replaced(&mut self, revision: &Revision) -> Vec<PendingEvent> {
+        let rollout = self.rollout.get_or_insert_default();
+        if let Some(position) = rollout.replaced.iter().position(|replaced| replaced.is_same(revision)) {
+            rollout.replaced.truncate(position);
+        }
+        if let Some(position) = rollout.abandoned.iter().position(|key| *key == revision.key()) {
+            rollout.abandoned.truncate(position);
+        }
+        self.make_current(revision);
+        let version = &revision.bundle.version;
+        PendingEvent::normal(
+            "Ready",
+            format!("version {version} is good: it runs at enough sites, although it was replaced"),
+        )
     }
 
     /// Records the verdict of the waves. If sites go back during their probation, a revision may stop being good again.
@@ -141,6 +202,8 @@ impl Status {
                 if !self.current.as_ref().is_some_and(|current| current.is_same(&target)) {
                     rollout.before.clone_from(&self.current);
                 }
+                rollout.replaced.clear();
+                rollout.is_running = false;
                 self.take_available(&target);
                 self.make_current(&target);
                 self.next = None;

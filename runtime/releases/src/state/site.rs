@@ -35,6 +35,8 @@ pub(crate) struct Assignment {
     pub(crate) wanted: Option<Revision>,
     /// Later revisions than that, which a site keeps once it runs them.
     pub(crate) ahead: Vec<RevisionKey>,
+    /// The version that the site's nodes have reported, if it is higher than a restored database knew.
+    pub(crate) reported: Option<String>,
     /// Whether a change of the variables begins no update either.
     pub(crate) is_suspended: bool,
     pub(crate) restriction: Option<String>,
@@ -53,6 +55,8 @@ pub(crate) struct SiteSummary {
     /// The version of that or of the failed one.
     pub(crate) version: Option<String>,
     pub(crate) is_ready: bool,
+    /// The version below which the site accepts none after a restore.
+    pub(crate) lowest_version: Option<String>,
     /// The update in progress. The steps from the switch on are all [`Step::Applying`], and a repeated preparation is
     /// [`Step::Checking`].
     pub(crate) next: Option<(RevisionKey, Step)>,
@@ -83,7 +87,7 @@ impl Failure {
 }
 
 impl Status {
-    fn running(&self) -> Option<RevisionKey> {
+    pub(super) fn running(&self) -> Option<RevisionKey> {
         let has_failed = |current: &&Revision| self.failed.iter().any(|failure| failure.concerns(current));
         let is_in_doubt = self.is_unproven && (self.next.is_some() || self.unready.is_some());
         self.current.as_ref().filter(|current| !is_in_doubt && !has_failed(current)).map(Revision::key)
@@ -121,14 +125,17 @@ impl Status {
         generation: i64,
         now: Timestamp,
     ) -> Vec<PendingEvent> {
+        let mut events = self.follow_restore(assignment.reported.as_ref());
         self.expire_rejections(generation, now);
         self.drop_outdated_rejections(assignment, own);
         self.restriction.clone_from(&assignment.restriction);
         let with_own =
             |revision: &Revision| format!("{}{SEPARATOR}{own}", split_variables(&revision.variables).0);
         let at_site = |revision: &Revision| Revision { variables: with_own(revision), ..revision.clone() };
-        let candidate = assignment.candidate.as_ref().map(at_site);
-        let otherwise = assignment.wanted.as_ref().filter(|_| !self.has_any(&assignment.ahead)).map(at_site);
+        let is_allowed = |revision: &&Revision| !self.is_downgrade_after_restore(revision);
+        let candidate = assignment.candidate.as_ref().filter(is_allowed).map(at_site);
+        let otherwise = assignment.wanted.as_ref().filter(is_allowed);
+        let otherwise = otherwise.filter(|_| !self.has_any(&assignment.ahead)).map(at_site);
         let is_rejected =
             |revision: &&Revision| self.rejected.iter().any(|rejected| rejected.concerns(revision));
         self.rejected_bundles =
@@ -154,7 +161,7 @@ impl Status {
             variables: Ok(variables),
         };
         let is_first = self.current.is_none();
-        let events = self.plan_update(&desired, now);
+        events.extend(self.plan_update(&desired, now));
         self.is_unproven |= is_first && self.current.is_some();
         events
     }
@@ -169,6 +176,7 @@ impl Status {
             running: self.running(),
             version: self.current.as_ref().map(|current| current.bundle.version.clone()),
             is_ready: self.unready.is_none(),
+            lowest_version: self.ahead.as_ref().map(|ahead| ahead.version.clone()),
             next: self.next.as_ref().map(|next| (next.revision.key(), step(next))),
             awaits_wave: self.awaits_wave,
             failures: self.rejected.iter().chain(&self.failed).map(cause).collect(),

@@ -19,6 +19,12 @@ impl Status {
     /// Derives the phase, the message and the conditions.
     pub(crate) fn summarize(&mut self, now: Timestamp) {
         (self.phase, self.message) = self.phase_and_message();
+        if let Some(ahead) = self.rollout.as_ref().and_then(|rollout| rollout.ahead_message.as_ref()) {
+            self.message = format!("{}; {ahead}", self.message);
+            if self.phase == "Ready" {
+                "Ahead".clone_into(&mut self.phase);
+            }
+        }
         let status = if self.phase == "Ready" { "True" } else { "False" };
         let before = self.conditions.first().filter(|before| before.get("status") == Some(&json!(status)));
         let since = before.and_then(|before| before.get("lastTransitionTime")).cloned();
@@ -80,7 +86,13 @@ impl Status {
             None => ("Ready", format!("version {} is ready", current.bundle.version)),
         });
         let running = running.map(|own| self.rollout.as_ref().map_or(own, Rollout::phase_at_rest));
-        let (phase, message) = match (trouble, running) {
+        let ahead = self.ahead.as_ref().map(|ahead| {
+            (
+                "Ahead",
+                format!("the site has had version {} since the backup, and gets no older one", ahead.version),
+            )
+        });
+        let (phase, message) = match (trouble, running.or(ahead)) {
             (Some((phase, trouble)), Some(("NotReady", unready))) => (phase, format!("{trouble}; {unready}")),
             (Some(state), _) | (None, Some(state)) => state,
             (None, None) if self.site.is_some() => ("Pending", "nothing is installed yet".to_owned()),
@@ -114,6 +126,9 @@ impl Status {
     pub(crate) fn progress(&self, digest: &str) -> Progress {
         let is_next = self.next.as_ref().is_some_and(|next| next.revision.bundle.digest == digest);
         let is_available = self.available.as_ref().is_some_and(|available| available.digest == digest);
+        // After another bundle's switch, the current one is only what a rollback would restore.
+        let is_current = self.current.as_ref().is_some_and(|current| current.bundle.digest == digest);
+        let is_running = is_current && (is_next || !self.has_switched());
         let failed = self.failed.iter().filter(|failure| failure.variables.is_none());
         let under_way = || Progress::Pending(format!("{}: {}", self.phase, self.message));
         if let Some((Rollout::STOPPED, why)) = self.rollout_in_progress().filter(|_| is_next) {
@@ -126,8 +141,11 @@ impl Status {
             Progress::Failed(failure.message.clone())
         } else if is_available {
             self.variables_error.clone().map_or_else(under_way, Progress::Failed)
-        } else if self.current.as_ref().is_some_and(|current| current.bundle.digest == digest) {
-            self.unready.clone().map_or(Progress::Ready, Progress::Unready)
+        } else if is_running {
+            match &self.rollout {
+                Some(rollout) => rollout.progress(),
+                None => self.unready.clone().map_or(Progress::Ready, Progress::Unready),
+            }
         } else {
             Progress::Failed("it was refused or replaced; see the events of the Release".to_owned())
         }

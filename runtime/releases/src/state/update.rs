@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use sampan_bundle::HookEvent;
 use serde::{Deserialize, Serialize};
 
-use super::{Naming, Revision};
+use super::{Input, Naming, Revision};
 use crate::health::Clock;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +109,8 @@ pub(crate) enum Report {
     Hooks(Option<Hooks>),
     /// Any other step is complete.
     Done,
+    /// Pods would not start without these objects.
+    Missing(Vec<Input>),
     /// The release is at fault.
     Failed(String),
 }

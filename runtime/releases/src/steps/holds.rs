@@ -56,20 +56,6 @@ impl Release {
         }
     }
 
-    /// Calls the nodes that are ready. Returns a message if one does not respond, or if there is none.
-    pub(super) async fn find_silent_node(&self) -> Result<Option<String>, ReleaseError> {
-        let mut nodes = self.nodes().await?;
-        nodes.retain(|node| is(node, "Ready"));
-        for node in &nodes {
-            let name = text(node, "/metadata/name");
-            let response = node_call::call(&self.client, name, HOLDS, &Value::Null).await;
-            if !matches!(response, Ok(_) | Err(CallError::Unsupported)) {
-                return Ok(Some(format!("node {name} does not respond")));
-            }
-        }
-        Ok(nodes.is_empty().then(|| "no node is ready".to_owned()))
-    }
-
     /// Who holds the update to a revision, for a message; `None` if nobody does. Sites that neither it nor the running
     /// one reaches have no say.
     pub(super) async fn holders(

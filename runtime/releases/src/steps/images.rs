@@ -34,6 +34,11 @@ impl Worker<'_> {
                 rendering.undefined.join(", ")
             )));
         }
+        if status.is_fenced() {
+            // The nodes cannot say which plain names have other content there. They get the images when they are back.
+            let names = rendering.images.iter().map(|image| image.name.clone());
+            return Ok(Report::Prepared(Naming::Pinned, names.filter(|name| !name.contains('@')).collect()));
+        }
         // At a server's first start, its node registers a moment later. It may have data that install hooks must spare.
         let has_files = if is_direct { !rendering.code.is_empty() } else { !rendering.images.is_empty() };
         let needs_node = has_files || !rendering.hooks.is_empty();
@@ -70,8 +75,11 @@ impl Worker<'_> {
 
     /// Gives nodes the running release's images, and removes what nothing needs. Returns whether that is complete.
     pub(super) async fn sync_node_images(&mut self, status: &Status) -> Result<bool, ReleaseError> {
+        let is_stamped = Box::pin(self.stamp_running(status)).await?;
         let (release, completed) = (self.release, &mut self.completed);
         release.collect_records(status).await?;
+        // Version 0.5 has written inventories without an owner.
+        release.own_inventory().await?;
         let settled = async {
             let mut keep = release.images_in_use().await?;
             for bundle in status.bundles().chain(&status.previous).collect::<Vec<_>>() {
@@ -85,7 +93,7 @@ impl Worker<'_> {
             let mut task = Task::Settle { keep };
             for probation in status.probations().collect::<Vec<_>>() {
                 let names: Vec<_> = release.images(&probation.fallback.bundle).await?.image_names().collect();
-                if running.pinned.iter().any(|name| !names.contains(name)) {
+                if running.pinned.iter().any(|name| probation.keeps_tags || !names.contains(name)) {
                     task = Task::Stage;
                 }
             }
@@ -95,6 +103,6 @@ impl Worker<'_> {
         if let Err(report) = &settled {
             tracing::debug!(release = release.name, ?report, "nodes do not have the release's images yet");
         }
-        Ok(settled.is_ok())
+        Ok(settled.is_ok() && is_stamped)
     }
 }

@@ -1,15 +1,19 @@
 //! The work of the steps of one Release, on the leader: it reads the status, does the work of its step, and reports to
 //! the state machine. It may be cancelled at any point.
 
+mod catch_up;
 mod dry_run;
+mod guard;
 pub(crate) mod holds;
 mod hooks;
 mod images;
+mod inputs;
 mod installed;
 mod monitor;
 mod nodes;
 mod objects;
 mod probe;
+mod stamps;
 mod switch;
 
 use std::collections::BTreeSet;
@@ -25,11 +29,14 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::guard::{GuardCalls, Heard};
+use self::inputs::AwaitedInputs;
 use self::monitor::Monitored;
 use self::nodes::CompletedOrders;
 pub(crate) use self::objects::describe;
 use crate::api::Release;
 use crate::error::ReleaseError;
+use crate::guard::Progress;
 use crate::health::{Limits, Sample, Trial};
 use crate::installer::Task;
 use crate::package::Rendering;
@@ -49,6 +56,8 @@ const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 /// Changes that watches report begin turns at most this often.
 const MIN_RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 
+/// After this time a node that answers has received the objects of a switch.
+const DELIVERY_TIME: Duration = Duration::from_secs(10);
 /// How long an update waits for a cluster's first node.
 const NODE_WAIT: Duration = Duration::from_secs(20);
 
@@ -75,9 +84,11 @@ pub(crate) struct Worker<'a> {
     targets: Option<Vec<Target>>,
     trial: Option<Trial>,
     monitored: Option<Monitored>,
+    awaited: Option<AwaitedInputs>,
     completed: CompletedOrders,
     /// Whether the nodes that are online have what this step needs.
     are_images_distributed: bool,
+    guards: GuardCalls,
 }
 
 impl<'a> Worker<'a> {
@@ -92,7 +103,9 @@ impl<'a> Worker<'a> {
             targets: None,
             trial: None,
             monitored: None,
+            awaited: None,
             are_images_distributed: false,
+            guards: GuardCalls::default(),
         }
     }
 
@@ -168,7 +181,11 @@ impl<'a> Worker<'a> {
     async fn reconcile(&mut self) -> Result<Duration, ReleaseError> {
         let (release, status) = (self.release, self.plan().await?);
         release.is_committed.store(status.has_switched() || status.probation.is_some(), Ordering::Relaxed);
+        if Box::pin(self.follow_inputs(&status)).await? {
+            return Ok(Duration::ZERO);
+        }
         let age = self.begin(&status);
+        Box::pin(self.disarm_guards(&status)).await?;
         let mut longest = self.max_pause();
         if status.has_switched() {
             self.monitored = None;
@@ -227,6 +244,8 @@ impl<'a> Worker<'a> {
     fn begin(&mut self, status: &Status) -> Duration {
         if self.signals.nodes_changed.swap(false, Ordering::Relaxed) {
             self.are_images_distributed = false;
+            // A node that has returned may have gone back, or have missed the end of an update.
+            self.guards = GuardCalls::default();
         }
         let step = status.next.as_ref().map(|next| (next.step, next.since));
         match self.working {
@@ -254,8 +273,9 @@ impl<'a> Worker<'a> {
     /// Does the work of a step. An error is a report like any other.
     async fn work(&mut self, status: &Status, next: &Update, pause: &mut Duration) -> Result<Report, Report> {
         let (release, revision) = (self.release, &next.revision);
+        Box::pin(self.stamp_update(status, next)).await?;
         match next.step {
-            Step::Preparing if next.has_leftovers => {
+            Step::Preparing if next.has_leftovers && !status.is_fenced() => {
                 // A node that does not respond gets its turn after the update.
                 let is_over = Box::pin(self.sync_node_images(status)).await? || self.age() > NODE_WAIT;
                 let pending = || Report::Pending("removing the images of a displaced update".to_owned());
@@ -264,8 +284,11 @@ impl<'a> Worker<'a> {
             Step::Preparing => return Box::pin(self.prepare(status, revision)).await,
             Step::Checking => {
                 let mut rendering = release.render(revision).await?;
-                rendering.objects.append(&mut rendering.hooks);
                 let is_patient = status.is_direct(&revision.bundle);
+                if !is_patient {
+                    Box::pin(release.check_inputs(status, &rendering)).await?;
+                }
+                rendering.objects.append(&mut rendering.hooks);
                 Box::pin(dry_run::check(&release.applier, &rendering.objects, is_patient)).await?;
                 if !rendering.undefined.is_empty() {
                     let message = format!(
@@ -419,13 +442,24 @@ impl<'a> Worker<'a> {
         let sample = release.sample(targets, &next.exempt).await?;
         let restarts = sample.restarts.clone();
         let report = self.observe_trial(next, sample, min_ready);
-        if release.site.is_none() || next.step != Step::Verifying || matches!(report, Report::Pending(_)) {
+        if next.step != Step::Verifying {
             return Ok(report);
         }
         // The statuses of a node that has lost its link stay as they were for minutes, and waves go on by this verdict.
-        Ok(match Box::pin(release.find_silent_node()).await? {
-            None => report,
-            delay => self.observe_trial(next, Sample { delay, restarts, ..Sample::default() }, min_ready),
+        let is_verdict = !matches!(report, Report::Pending(_));
+        let progress = if report == Report::Done || self.age() > DELIVERY_TIME {
+            Progress::Applied
+        } else {
+            Progress::Switching
+        };
+        Ok(match Box::pin(self.ask_guards(revision, progress, is_verdict)).await? {
+            Heard::WentBack(why) => Report::Failed(why),
+            Heard::Silence(why) if is_verdict => self.observe_trial(
+                next,
+                Sample { delay: Some(why), restarts, ..Sample::default() },
+                min_ready,
+            ),
+            _ => report,
         })
     }
 

@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use jiff::Timestamp;
 use kube::api::DynamicObject;
 use sampan_client::list_watch::{Event, list_watch};
 use sampan_manifests::{DataDeletion, Target};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::guard::Heard;
 use super::{SITE_PAUSE, Signals, TRIAL_PAUSE, Worker};
 use crate::api::{self, Release};
 use crate::error::ReleaseError;
+use crate::guard::Progress;
 use crate::health::{Recovery, Sample};
 use crate::state::{ProbationLimits, Revision, Status, Stopwatch};
 
@@ -74,9 +77,24 @@ impl Worker<'_> {
         );
         let (is_recovering, is_final) = (unready != sample.unready, monitored.is_final);
         self.monitored = Some(monitored);
+        let mut heard = Heard::Nothing;
+        let mut would_end = false;
+        if let (Some(_), Some(current)) = (&status.probation, &status.current) {
+            // A site's probation ends only when its nodes have said that they have not gone back, however late that is.
+            let mut outcome = status.clone();
+            outcome.supervise(&sample, lap, terms, Timestamp::now());
+            would_end = outcome.probation.is_none() && !outcome.has_switched();
+            heard = Box::pin(self.ask_guards(current, Progress::Ready, would_end)).await?;
+        }
         let mut record = |status: &mut Status, now| {
             status.kept.clone_from(&kept);
-            [status.follow_readiness(unready.clone()), status.supervise(&sample, lap, terms, now)].concat()
+            let mut events = status.follow_readiness(unready.clone());
+            match &heard {
+                Heard::WentBack(why) => events.extend(status.break_probation(why, now)),
+                Heard::Silence(_) if would_end => {}
+                _ => events.extend(status.supervise(&sample, lap, terms, now)),
+            }
+            events
         };
         let after = release.update(&mut record).await?;
         let has_work = is_recovering || (after.probation.is_none() && after.current.is_some() && !is_final);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use http::Method;
 use sampan_manifests::{
     Applied, Applier, ApplyError, DataDeletion, DryRun, Inventory, LAST_APPLIED, Pruned, Target, superfluous,
     union,
@@ -10,9 +11,10 @@ use sampan_manifests::{
 use serde_json::{Map, Value, json};
 
 use super::probe::affects_readiness;
-use crate::api::Release;
+use crate::api::{Release, optional};
 use crate::error::ReleaseError;
 use crate::package::Rendering;
+use crate::spec::NAMESPACE;
 use crate::state::{PendingEvent, Revision};
 use crate::workloads::text;
 
@@ -63,8 +65,22 @@ fn as_manifest(mut live: Value) -> Value {
 
 impl Release {
     pub(super) fn inventory(&self) -> Inventory {
+        Inventory::new(self.inventory_name())
+    }
+
+    fn inventory_name(&self) -> String {
         let site = self.site.as_ref().map(|site| format!(".{}", site.namespace));
-        Inventory::new(format!("release.{}{}", self.name, site.unwrap_or_default()))
+        format!("release.{}{}", self.name, site.unwrap_or_default())
+    }
+
+    /// Makes the Release the owner of a site's inventory, so that the deletion of a Release leaves none behind.
+    pub(super) async fn own_inventory(&self) -> Result<(), ReleaseError> {
+        if self.site.is_none() {
+            return Ok(());
+        }
+        let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{}", self.inventory_name());
+        let patch = json!({"metadata": {"ownerReferences": [self.as_owner()]}});
+        optional(self.applier.request(Method::PATCH, &path, Some(&patch)).await).map(drop)
     }
 
     /// Records that these objects belong to the release, so that no directory of manifests deletes them.
@@ -72,7 +88,7 @@ impl Release {
         let wanted = applied(targets(&self.applier, objects).await?);
         let (own, _) = self.inventory().read(&self.applier).await?;
         self.inventory().write(&self.applier, &own, &union(&own, &wanted)).await?;
-        Ok(())
+        self.own_inventory().await
     }
 
     /// The objects that exist and that the new release takes over. A rollback restores them instead of deleting them.

@@ -18,7 +18,7 @@ use crate::workloads::{images_for, is, text};
 
 impl Worker<'_> {
     pub(super) async fn wait(
-        &self,
+        &mut self,
         status: &Status,
         next: &Update,
         pause: &mut Duration,
@@ -35,6 +35,9 @@ impl Worker<'_> {
                 None => Window::pause(now, opens),
             };
             return Ok(Report::Pending(format!("the maintenance window opens at {opens}")));
+        }
+        if status.is_fenced() {
+            return Box::pin(self.switch_ahead(status, next)).await;
         }
         let holders = Box::pin(release.holders(&next.revision, status.current.as_ref())).await?;
         let held_for = next.held_since.map(|since| elapsed(since, now)).unwrap_or_default();
@@ -59,7 +62,16 @@ impl Worker<'_> {
                 format!("the update begins although it is held by {holders}: holdTimeout has passed");
             release.record(PendingEvent { is_warning: true, reason: "HoldExpired", message });
         }
-        Box::pin(release.switch(status, &rendering, &previous.objects)).await.map(Report::Cleared)
+        let switch = Box::pin(release.switch(status, &rendering, &previous.objects)).await?;
+        if status.fallback().is_some() {
+            Box::pin(self.arm_guards(
+                &next.revision,
+                (&rendering.objects, &previous.objects),
+                &switch.exempt,
+            ))
+            .await?;
+        }
+        Ok(Report::Cleared(switch))
     }
 }
 
@@ -110,7 +122,7 @@ impl Release {
 
 /// The objects that a release leaves as they are, with the ConfigMaps, Secrets and claims that they name. Labels and
 /// annotations do not count: charts put their version there.
-fn unchanged_objects<'a>(objects: &'a [Value], previous: &[Value]) -> Vec<&'a Value> {
+pub(super) fn unchanged_objects<'a>(objects: &'a [Value], previous: &[Value]) -> Vec<&'a Value> {
     let is_same = |one: &Value, other: &Value| {
         let is_content = |(key, _): &(&String, &Value)| *key != "metadata";
         let (Some(members), Some(others)) = (one.as_object(), other.as_object()) else { return false };

@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use self::policy::Policy;
+pub(crate) use self::policy::Tally;
 use self::policy::{Budget, Limit};
 
 /// The causes of so many failures are stored, each with at most so many characters.

@@ -61,6 +61,16 @@ pub(super) struct Budget {
     pub(super) min_available: usize,
 }
 
+/// How the members stand to one version.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) succeeded: usize,
+    pub(crate) failed: usize,
+    /// Those that have a lower version or none, and have not tried it.
+    pub(crate) behind: usize,
+    pub(crate) behind_and_online: usize,
+}
+
 impl TryFrom<Value> for Selector {
     type Error = SelectorError;
 
@@ -97,6 +107,17 @@ impl Policy {
     pub(super) fn threshold(&self, index: usize) -> usize {
         let own = self.device_selection.sequence.get(index).and_then(|batch| batch.success_threshold);
         own.or(self.success_threshold).unwrap_or(DEFAULT_THRESHOLD).0
+    }
+
+    /// Whether a version that was replaced before its waves had ended is good all the same. Those that are behind then
+    /// get it without waves, so they must be no majority, and must fit into the disruption budget.
+    pub(crate) fn accepts_replaced(&self, tally: Tally) -> bool {
+        let threshold = self.threshold(self.waves() - 1);
+        let budget = self.disruption_budget.as_ref().and_then(|budget| budget.max_unavailable);
+        tally.succeeded > 0
+            && tally.succeeded * 100 >= threshold * (tally.succeeded + tally.failed)
+            && tally.succeeded >= tally.behind
+            && budget.is_none_or(|most| tally.behind_and_online <= most)
     }
 
     pub(super) fn timeout(&self) -> Duration {

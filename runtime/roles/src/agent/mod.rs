@@ -144,7 +144,7 @@ async fn run_as(
         data_plan::attach(&process.meter, &machine.endpoint, agent.link());
         data_plan::record_start(&mut components, &process.meter, pause);
         machine.follow_clocks(&mut components, &joined, agent.link());
-        machine.renew(&mut components, joined, agent.link(), pause);
+        machine.renew(&mut components, joined, &agent, pause);
     }
     let api = node::Api::remote(&agent);
     let router = agent.router().clone();
@@ -192,7 +192,7 @@ fn local_kubeconfig(settings: &AgentSettings, agent: &Agent) -> Result<(), Comma
     let cannot = || format!("the kubeconfig {} cannot be written", path.display());
     let text = bounded::read_small_string(made).with_context(cannot)?;
     text_file::refresh(&path, &text, 0o600).with_context(cannot)?;
-    tracing::info!(%address, kubeconfig = %path.display(), "serving the read-only API for this node's pods");
+    tracing::info!(%address, kubeconfig = %path.display(), "serving the local API for this node's pods");
     Ok(())
 }
 
@@ -282,13 +282,8 @@ impl Machine {
 
     /// Renews the machine's certificate: servers issue it after a proof of the machine's key. The first check
     /// follows `pause`.
-    fn renew(
-        &self,
-        components: &mut Components,
-        joined: Joined,
-        link: watch::Receiver<LinkState>,
-        pause: Duration,
-    ) {
+    fn renew(&self, components: &mut Components, joined: Joined, agent: &Agent, pause: Duration) {
+        let link = agent.link();
         let (asked, learned) = (Arc::clone(&self.servers), Arc::clone(&self.servers));
         let identity = self.identity.clone();
         let clock = Arc::clone(&self.clock);
@@ -314,7 +309,9 @@ impl Machine {
             },
         );
         let renewer = if self.endpoint.is_metered() { renewer.metered() } else { renewer };
+        let site = agent.follow_site(renewer.site());
         components.start("machine certificate", STOP_TIMEOUT, |shutdown| async move {
+            sampan_util::spawn(shutdown.clone().run_until_cancelled_owned(site));
             if shutdown.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
                 Box::pin(renewer.run(shutdown)).await;
             }

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{Api, ListParams};
 use sampan_api::next_images::NextImages;
 use sampan_apiserver::{ApiServer, UserInfo};
+use sampan_controllers::stand_in::Delegation;
 use sampan_cri::PullCredentials;
 use sampan_distribution::{Error, Grants, Peer, Server, ServerConfig};
 use sampan_images::{ImageKind, Reference};
@@ -53,7 +54,7 @@ impl ContentService for Service {
     }
 }
 
-/// Grants a node the images of its pods, with their pull secrets. It reads them with the node's own permissions.
+/// Grants a node the images of its pods and Delegations, with their pull secrets. It reads them with the node's own permissions.
 struct OwnPods(ApiServer);
 
 #[async_trait]
@@ -69,6 +70,10 @@ impl Grants for OwnPods {
         let client = kube::Client::new(self.0.service(UserInfo::node(node)), "default");
         let own = ListParams::default().fields(&format!("spec.nodeName={node}"));
         let mut pods = Api::<Pod>::all(client.clone()).list(&own).await.map_err(failed)?.items;
+        let delegations =
+            Api::<Delegation>::all(client.clone()).list(&ListParams::default()).await.map_err(failed)?;
+        let shares = delegations.iter().filter_map(|delegation| delegation.share().ok());
+        pods.extend(shares.flat_map(|share| share.workload.sample_pods()));
         pods.retain(|pod| uses(pod, name, kind));
         if pods.is_empty() {
             return Ok(None);

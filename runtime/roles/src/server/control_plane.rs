@@ -62,6 +62,7 @@ impl ControlPlane {
         configure(&mut config, settings, setup, advertised.clone(), &leading);
         let revocations = super::revocations::start(components, setup).await?;
         let (mut join, mut tunnels) = (None, None);
+        let site_gate = super::releases::SiteGate::default();
         match &setup.machines {
             None => config.nodes = Some(Arc::new(local.clone())),
             Some(machines) => {
@@ -70,7 +71,7 @@ impl ControlPlane {
                 // Each start records this server's addresses, which may be new although its disk is read-only.
                 let service =
                     sampan_store::reproducible(start_join_service(settings, setup, machines)).await?;
-                config.extension = Some(service.router());
+                config.extension = Some(service.router().merge(site_gate.router()));
                 config.revocations = Some(service.revocations());
                 config.handover = Some(Arc::new(OverTcp(machines.endpoint.clone())));
                 local.set_endpoint(machines.endpoint.clone());
@@ -87,6 +88,7 @@ impl ControlPlane {
         if let (Some(machines), Some(tunnels)) = (&setup.machines, tunnels) {
             let content = super::content::serve(&settings.node, process, &api, &tunnels);
             super::releases::grant(&content, &settings.node, &api);
+            site_gate.attach(&api);
             tunnels.attach(api.clone());
             tunnels.open_api(
                 listener.local_addr().with_context(|| "the API's address cannot be read".to_owned())?,

@@ -1,11 +1,13 @@
 //! Connects `sampan-releases` with a server.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use sampan_apiserver::{ApiServer, UserInfo};
+use axum::extract::{DefaultBodyLimit, Extension};
+use axum::http::StatusCode;
+use sampan_apiserver::{ApiServer, SITE_VERSIONS_PATH, UserInfo};
 use sampan_meter::Meter;
-use sampan_releases::{Grants, Machine, controller, intake};
+use sampan_releases::{Grants, Machine, controller, intake, restore};
 use tokio::sync::watch;
 
 use sampan_config::settings::NodeSettings;
@@ -50,4 +52,27 @@ pub(crate) fn start(
 /// Lets nodes download from a server what releases need there.
 pub(crate) fn grant(server: &sampan_distribution::Server, settings: &NodeSettings, api: &ApiServer) {
     server.add_grants(Arc::new(Grants::new(client(api), &machine(settings, Meter::default()))));
+}
+
+/// The route at which nodes report their sites' versions. It is part of the API server, and later its client too.
+#[derive(Clone, Default)]
+pub(crate) struct SiteGate(Arc<OnceLock<kube::Client>>);
+
+impl SiteGate {
+    pub(crate) fn attach(&self, api: &ApiServer) {
+        drop(self.0.set(client(api)));
+    }
+
+    pub(crate) fn router(&self) -> axum::Router {
+        let gate = self.clone();
+        let serve = move |Extension(user): Extension<UserInfo>, report: axum::body::Bytes| async move {
+            match (gate.0.get(), user.node_name()) {
+                (Some(client), Some(node)) => Box::pin(restore::admit_node(client, node, &report)).await,
+                (Some(_), None) => StatusCode::FORBIDDEN,
+                (None, _) => StatusCode::SERVICE_UNAVAILABLE,
+            }
+        };
+        let route = axum::routing::post(serve).layer(DefaultBodyLimit::max(restore::MAX_REPORT_SIZE));
+        axum::Router::new().route(SITE_VERSIONS_PATH, route)
+    }
 }

@@ -8,6 +8,7 @@ use sampan_api::custom::Definition;
 
 /// The definitions. Nothing fills in defaults: they must state `singular` and `listKind`.
 const SOURCES: &[&str] = &[
+    include_str!("delegations.yaml"),
     include_str!("plans.yaml"),
     include_str!("releases.yaml"),
     include_str!("sitereleases.yaml"),

@@ -93,7 +93,8 @@ impl LinkManager {
         let connection = match step {
             Step::Due => {
                 let endpoint = self.config.endpoint.clone();
-                let dialling = async move { connect_with_quorum(&endpoint, &target).await };
+                let directory = self.config.directory.clone();
+                let dialling = async move { connect_with_quorum(&endpoint, &target, &directory).await };
                 return (active, Migration::Dialling(why, sampan_util::spawn(dialling)));
             }
             Step::Dialled(Ok(connection)) if Some(connection.peer().key) == target.key => connection,

@@ -21,7 +21,7 @@ use socket2::Socket;
 
 use super::{CannotRoute, Device, DeviceError, Ends, Netlink, Poller, Reservation};
 use crate::Cidrs;
-pub(super) use neighbours::announce;
+pub(super) use neighbours::{announce, is_address_in_use};
 
 pub(super) fn can_route() -> Result<(), CannotRoute> {
     match capabilities(None) {

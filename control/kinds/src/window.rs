@@ -27,9 +27,12 @@ pub struct Window {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid window.{field} {value:?}: expected {expected}")]
 pub struct WindowError {
-    field: &'static str,
-    value: String,
-    expected: &'static str,
+    /// The field's name.
+    pub field: &'static str,
+    /// Its value.
+    pub value: String,
+    /// What a valid value looks like.
+    pub expected: &'static str,
 }
 
 impl Window {

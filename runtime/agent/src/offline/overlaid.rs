@@ -1,0 +1,185 @@
+//! Lists and watches of the kinds of which the node may have versions of its own.
+//!
+//! A client must get each change of the overlay, also one between two of its requests. So once the overlay has changed,
+//! the resourceVersion that the client goes on from is the servers', a `+`, and the overlay's position.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use http::Uri;
+use sampan_api::meta::ObjectMeta;
+use sampan_api::status::Status;
+use sampan_apiserver::Body;
+use serde_json::{Value, json};
+
+use super::record::{self, Lines};
+use super::request::ResourceRequest;
+use crate::mirror::Mirror;
+
+/// The resourceVersion of lists from the mirror: so old that a server either has all changes since then,
+/// or refuses it as expired.
+pub(super) const MIRROR_VERSION: &str = "1";
+
+/// Where a watch goes on from.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cursor {
+    /// The servers' resourceVersion.
+    pub(super) version: String,
+    pub(super) position: u64,
+}
+
+impl Cursor {
+    /// The cursor in the query of a watch, and the URI for a server.
+    pub(super) fn take(uri: &Uri) -> (Self, Uri) {
+        let mut pairs = uri.query().unwrap_or_default().split('&');
+        let given = pairs.find_map(|pair| pair.strip_prefix("resourceVersion=")).unwrap_or_default();
+        let Some((version, position)) = given.split_once("%2B") else {
+            return (Self { version: given.to_owned(), position: 0 }, uri.clone());
+        };
+        let plain = uri.to_string().replacen(
+            &format!("resourceVersion={given}"),
+            &format!("resourceVersion={version}"),
+            1,
+        );
+        let cursor = Self { version: version.to_owned(), position: position.parse().unwrap_or_default() };
+        (cursor, plain.parse().unwrap_or_else(|_| uri.clone()))
+    }
+
+    pub(super) fn text(&self) -> String {
+        if self.position == 0 { self.version.clone() } else { format!("{}+{}", self.version, self.position) }
+    }
+}
+
+/// Lays the node's versions over a page of a list from a server.
+pub(super) fn list(mirror: &Mirror, ask: &ResourceRequest, text: Bytes) -> Bytes {
+    if !mirror.has_overlay() {
+        return text;
+    }
+    // Read first: a change that follows is then sent twice rather than never.
+    let position = mirror.position();
+    let Ok(mut list) = serde_json::from_slice::<Value>(&text) else { return text };
+    let is_last = list.pointer("/metadata/continue").and_then(Value::as_str).is_none_or(str::is_empty);
+    if let Some(Value::Array(items)) = list.get_mut("items") {
+        let seen = |item: Value| {
+            let about = ObjectMeta::of(&item);
+            match mirror.is_overlaid(ask.resource, about.namespace(), about.name()) {
+                true => mirror.get(ask.resource, about.namespace(), about.name()),
+                false => Some(item),
+            }
+        };
+        *items = std::mem::take(items).into_iter().filter_map(seen).collect();
+        if is_last {
+            items.extend(mirror.only_own(ask.resource).into_iter().filter(|object| ask.selects(object)));
+        }
+    }
+    if let Some(Value::String(version)) = list.pointer_mut("/metadata/resourceVersion") {
+        *version = Cursor { version: std::mem::take(version), position }.text();
+    }
+    list.to_string().into()
+}
+
+/// The line with which a watch tells its client to list again.
+pub(super) fn expiry() -> Bytes {
+    let status =
+        Status::expired("too old resource version: the previous response came from the node's own cache");
+    format!("{}\n", json!({"type": "ERROR", "object": status})).into()
+}
+
+/// A watch with the events of `served`, which also go into the mirror, and with the changes of the overlay.
+pub(super) fn watch(
+    mirror: &Arc<Mirror>,
+    ask: &ResourceRequest,
+    cursor: Cursor,
+    served: BoxStream<'static, Result<Bytes, axum::Error>>,
+) -> Body {
+    let mut changes = mirror.changes();
+    changes.mark_changed();
+    let relay = Relay { mirror: Arc::clone(mirror), ask: ask.clone(), cursor, lines: Lines::default() };
+    Body::from_stream(futures::stream::unfold((relay, served, changes), |mut state| async move {
+        loop {
+            let (relay, served, changes) = &mut state;
+            let chunk = tokio::select! {
+                chunk = served.next() => chunk?,
+                Ok(()) = changes.changed() => Ok(Bytes::new()),
+            };
+            match chunk.map(|chunk| relay.pass(&chunk)) {
+                Ok(lines) if lines.is_empty() => {}
+                passed => return Some((passed, state)),
+            }
+        }
+    }))
+}
+
+struct Relay {
+    mirror: Arc<Mirror>,
+    ask: ResourceRequest,
+    cursor: Cursor,
+    lines: Lines,
+}
+
+impl Relay {
+    /// The lines for the client after another chunk from the server.
+    fn pass(&mut self, chunk: &[u8]) -> Bytes {
+        let (mirror, ask, cursor) = (&self.mirror, &self.ask, &mut self.cursor);
+        let (before, mut out) = (cursor.clone(), Vec::new());
+        let mut is_altered = false;
+        self.lines.push(chunk, |line| {
+            let Ok(event) = serde_json::from_slice::<Value>(line) else { return };
+            let about = ObjectMeta::of(event.get("object").unwrap_or(&Value::Null));
+            let (namespace, name) = (about.namespace().to_owned(), about.name().to_owned());
+            if !about.resource_version().is_empty() {
+                about.resource_version().clone_into(&mut cursor.version);
+            }
+            let was_overlaid = mirror.is_overlaid(ask.resource, &namespace, &name);
+            record::event(mirror, ask.resource, None, event);
+            // What the overlay makes of such an event is among its changes.
+            if was_overlaid || mirror.is_overlaid(ask.resource, &namespace, &name) {
+                is_altered = true;
+            } else {
+                out.extend_from_slice(line);
+                out.push(b'\n');
+            }
+        });
+        let Some((changes, position)) = mirror.changes_after(ask.resource, cursor.position) else {
+            return expiry();
+        };
+        cursor.position = position;
+        let mut write = |kind: &str, object: Value| {
+            out.extend_from_slice(json!({"type": kind, "object": object}).to_string().as_bytes());
+            out.push(b'\n');
+        };
+        for change in changes {
+            for (kind, object) in [("DELETED", change.gone), ("MODIFIED", change.present)] {
+                if let Some(object) = object.filter(|object| ask.selects(object)) {
+                    write(kind, object);
+                }
+            }
+        }
+        if *cursor != before && (position > 0 || is_altered) {
+            let (kind, version) = (&ask.resource.kind, ask.resource.api_version());
+            write(
+                "BOOKMARK",
+                json!({"kind": kind, "apiVersion": version, "metadata": {"resourceVersion": cursor.text()}}),
+            );
+        }
+        out.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_gets_only_its_own_part_of_a_version() {
+        let of = |version: &str| {
+            Cursor::take(&format!("/api/v1/pods?watch=true&resourceVersion={version}&a=b").parse().unwrap())
+        };
+        let (cursor, uri) = of("17%2B3");
+        assert_eq!((cursor.text().as_str(), cursor.position), ("17+3", 3));
+        assert_eq!(uri, "/api/v1/pods?watch=true&resourceVersion=17&a=b");
+        assert_eq!(of("17"), (Cursor { version: "17".to_owned(), position: 0 }, uri));
+    }
+}
