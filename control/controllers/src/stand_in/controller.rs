@@ -291,7 +291,7 @@ impl Controller {
                 |node: &Arc<Node>| !is_offline(node) && !has_been_ready(node, RECHECK_INTERVAL, now);
             needs_recheck |= matches!(live, Live::CronJob(..)) && nodes.get(node).is_some_and(is_settling);
             let Seat::Given(part) = seat else {
-                needs_recheck |= fitting.len() > 1;
+                needs_recheck |= fitting.iter().any(|other| other != node);
                 continue;
             };
             let fits = fitting.contains(node);

@@ -100,7 +100,7 @@ impl Guard {
                 checkpoint.go_on();
                 checkpoint.take(&terms.namespace, &terms.objects);
                 // The state is written at once, and must not refer to copies that are not.
-                self.stand_in.flush().await;
+                answer.is_unsaved = !self.stand_in.flush().await;
                 checkpoint.set_state(&json!(State::new(terms)));
                 watched.insert(release.clone(), Watched::default());
             }
@@ -114,8 +114,9 @@ impl Guard {
             }
             (Task::Ask { .. }, _) => {}
         }
-        // What the leader takes for the node's state must be what starts after a power cut.
-        answer.is_unsaved = !self.stand_in.flush().await && checkpoint.state().is_some();
+        // What the leader takes for the node's state must be what starts after a power cut. After the switch a failure
+        // holds nothing up: the rollback may be the cure for a full disk.
+        self.stand_in.flush().await;
         self.called.notify_one();
         answer
     }

@@ -62,6 +62,6 @@ pub(crate) struct Terms {
 pub(crate) struct Answer {
     /// Why the node has gone back.
     pub(crate) went_back: Option<String>,
-    /// Whether it has failed to write its state to its disk.
+    /// Whether it has failed to write the previous version to its disk.
     pub(crate) is_unsaved: bool,
 }
