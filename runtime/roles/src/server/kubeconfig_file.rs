@@ -7,6 +7,9 @@ use sampan_config::settings::Settings;
 
 /// Writes the kubeconfig, and the API's URL for `sampan kubeconfig`.
 pub(crate) fn write(settings: &Settings, url: &str, text: &str) -> Result<(), CommandError> {
+    // Scripts wait for the kubeconfig and then run commands that need the URL, so that comes first.
+    let url_file = settings.node.data_dir.join(SERVER_FILE);
+    refresh(&url_file, url, 0o600).with_context(|| format!("{} cannot be written", url_file.display()))?;
     let path = &settings.kubeconfig;
     let cannot = || {
         format!(
@@ -17,9 +20,7 @@ pub(crate) fn write(settings: &Settings, url: &str, text: &str) -> Result<(), Co
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory).with_context(cannot)?;
     }
-    refresh(path, text, settings.kubeconfig_mode).with_context(cannot)?;
-    let url_file = settings.node.data_dir.join(SERVER_FILE);
-    refresh(&url_file, url, 0o600).with_context(|| format!("{} cannot be written", url_file.display()))
+    refresh(path, text, settings.kubeconfig_mode).with_context(cannot)
 }
 
 /// Rewrites the kubeconfig whenever the administrator's certificate is renewed, or replaced after its revocation.
