@@ -13,6 +13,7 @@ mod events;
 mod overlay;
 mod own;
 mod packed;
+mod saving;
 mod seal;
 mod shelf;
 mod store;
@@ -35,7 +36,6 @@ use sampan_util::file;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::error::AgentError;
 use contents::{Contents, JobPod, Row, SHELF, TokenRow};
@@ -47,12 +47,8 @@ use seal::Seal;
 use store::CopyStore;
 pub(crate) use views::Snapshot;
 
-/// The least time between two writes of the file.
-const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 /// How many missing objects are remembered; then the list is cleared.
 const MAX_ABSENT: usize = 4096;
-/// The pause after a failed write.
-const RETRY: Duration = Duration::from_secs(60);
 
 /// The configuration of a mirror.
 #[derive(Clone, Debug)]
@@ -253,7 +249,7 @@ impl Mirror {
         self.absent.lock().remove(&new.key);
         cached.rows.insert(new.key.clone(), Row { value: new.value.clone().into(), revision: new.revision });
         let is_overlaid = self.follow(&cached, &new.key, old.as_ref());
-        if let Some(store) = self.store.get().filter(|_| !is_overlaid) {
+        if !is_overlaid && let Some(store) = self.store.get() {
             store.put(new.key, new.value.clone(), Some(new.revision));
         }
         drop(cached);
@@ -270,7 +266,7 @@ impl Mirror {
         self.record_absent(resource, &key);
         let Some(old) = cached.rows.remove(&key) else { return };
         let is_overlaid = self.follow(&cached, &key, Some(&old.value));
-        if let Some(store) = self.store.get().filter(|_| !is_overlaid) {
+        if !is_overlaid && let Some(store) = self.store.get() {
             store.remove(&key);
         }
         drop(cached);
@@ -467,123 +463,6 @@ impl Mirror {
         if let Some(due) = due.filter(|_| resource.plural != "leases") {
             self.save_soon(due.max(contents::save_delay(&resource.plural)));
         }
-    }
-
-    pub(crate) fn save_soon(&self, within: Duration) {
-        let mut saving = self.saving.lock();
-        let earliest = saving.last.map_or_else(Instant::now, |last| last + MIN_WRITE_INTERVAL);
-        let due = (Instant::now() + within).max(earliest);
-        if saving.due.is_none_or(|scheduled| scheduled > due) {
-            saving.due = Some(due);
-            self.wake.notify_one();
-        }
-    }
-
-    /// Writes the file when necessary, until `shutdown`; then once more.
-    pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
-        loop {
-            let (due, own_due) = {
-                let saving = self.saving.lock();
-                (saving.due, saving.own_due)
-            };
-            let wait = |due: Option<Instant>| async move {
-                match due {
-                    Some(due) => tokio::time::sleep_until(due).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                () = shutdown.cancelled() => break,
-                () = self.wake.notified() => {}
-                () = wait(due) => {
-                    self.save_all().await;
-                }
-                () = wait(own_due) => {
-                    self.save_overlay().await;
-                }
-            }
-        }
-        self.save_all().await;
-    }
-
-    /// Writes the overlay's file now, and returns whether that has succeeded. A failure is logged, and the write is repeated later.
-    pub(crate) async fn save_overlay(self: &Arc<Self>) -> bool {
-        let saved = self.save_own().await;
-        if let Err(error) = &saved {
-            tracing::warn!(
-                error = error as &dyn std::error::Error,
-                "failed to record what the node has done without a server: after a restart it might do that again"
-            );
-            self.saving.lock().own_due = Some(Instant::now() + RETRY);
-        }
-        saved.is_ok()
-    }
-
-    /// The same for both files. The overlay comes first, because it may hide pods of the other.
-    pub(crate) async fn save_all(self: &Arc<Self>) -> bool {
-        let has_overlay = self.save_overlay().await;
-        if let Err(error) = self.save().await {
-            tracing::warn!(
-                error = &error as &dyn std::error::Error,
-                "failed to write the node's cache: a start without servers would miss recent changes"
-            );
-            let mut saving = self.saving.lock();
-            saving.due = Some(Instant::now() + RETRY);
-            return false;
-        }
-        has_overlay
-    }
-
-    /// Writes the file if its content would change.
-    ///
-    /// # Errors
-    /// When it cannot be written; the old file is then unchanged.
-    pub async fn save(self: &Arc<Self>) -> Result<(), AgentError> {
-        let _writing = self.writing.lock().await;
-        let contents = {
-            let mut cached = self.cached.lock();
-            let own_pods: Vec<Value> = self.own.lock().pods().collect();
-            let mut saving = self.saving.lock();
-            (saving.due, saving.last) = (None, Some(Instant::now()));
-            saving.unsaved_jobs.clear();
-            // The stand-in learns of a Job a moment after the mirror, so a Job's pod counts as well.
-            let is_open =
-                |pod: &Value| JobPod::of(pod.to_string().as_bytes()).is_some_and(|pod| !pod.has_ended);
-            let has_shelf = cached.rows.keys().any(|key| key.starts_with(SHELF.as_bytes()));
-            saving.file_has_open_jobs =
-                saving.has_open_jobs || (has_shelf && cached.pods().any(|pod| is_open(&pod)));
-            let unused = cached.forget_unused(&own_pods);
-            if let Some(store) = self.store.get() {
-                unused.iter().for_each(|key| store.remove(key));
-            }
-            cached.within(self.limit).without_leases()
-        };
-        let own = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || own.write(&contents)).await;
-        written
-            .unwrap_or_else(|error| Err(error.into()))
-            .map_err(|source| AgentError::File { path: self.path.clone(), source })
-    }
-
-    fn write(&self, contents: &Contents) -> std::io::Result<()> {
-        let hash = self.hasher.hash_one(contents);
-        if self.saving.lock().written == hash {
-            return Ok(());
-        }
-        // A buffer that grows would leave its smaller forms behind.
-        let plain = postcard::to_extend(contents, Vec::with_capacity(contents.size()))
-            .map_err(std::io::Error::other)?;
-        file::replace_private(&self.path, &self.seal.seal(plain).map_err(std::io::Error::other)?)?;
-        if let Some(first) = contents.left_out.first() {
-            tracing::warn!(
-                objects = contents.left_out.len(),
-                first = %String::from_utf8_lossy(first),
-                limit = self.limit,
-                "the node's cache is full: some config maps or secrets are left out"
-            );
-        }
-        self.saving.lock().written = hash;
-        Ok(())
     }
 }
 

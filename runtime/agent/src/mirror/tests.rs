@@ -5,7 +5,9 @@ use std::path::Path;
 use sampan_store::RangeRequest;
 use serde_json::json;
 
+use super::saving::MIN_WRITE_INTERVAL;
 use super::*;
+use tokio_util::sync::CancellationToken;
 
 fn resource(plural: &str) -> &'static Resource {
     scheme::by_gvr("", "v1", plural).unwrap()
