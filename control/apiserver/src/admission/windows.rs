@@ -30,7 +30,10 @@ impl Plugin for ValidWindows {
     async fn validate(&self, review: &Review<'_>, object: Option<&Value>) -> Result<(), Status> {
         let resource = review.resource;
         let has_window = resource.group == "sampan.dev" && matches!(&*resource.plural, "releases" | "plans");
-        let Some(object) = object.filter(|_| has_window) else { return Ok(()) };
+        if !has_window {
+            return Ok(());
+        }
+        let Some(object) = object else { return Ok(()) };
         match mistake(object, review.old) {
             Some(mistake) => Err(Status::invalid(resource, ObjectMeta::of(object).name(), &[mistake])),
             None => Ok(()),

@@ -263,7 +263,7 @@ impl NodeAuthorizer {
                     })
                 };
                 let mut is_used = self.holds(found).await;
-                if let Some((namespace, claim)) = self.claim_of(name).filter(|_| !is_used) {
+                if !is_used && let Some((namespace, claim)) = self.claim_of(name) {
                     is_used = delegations::refer_to(&self.caches, node, CLAIMS, &namespace, &claim).await;
                 }
                 (is_used, "no pod of this node uses this volume")

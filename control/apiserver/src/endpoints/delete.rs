@@ -45,7 +45,9 @@ const RETURNED: [&str; 12] = [
 pub(super) async fn delete(call: &Call, target: Target<'_>) -> Result<Response<Body>, Status> {
     let renderer = call.renderer(target)?;
     let Options { deletion, dry_run, object } = options(call)?;
-    if let Some(deleter) = call.state.pod_deleter.as_ref().filter(|_| target.resource.is_core("pods")) {
+    if target.resource.is_core("pods")
+        && let Some(deleter) = &call.state.pod_deleter
+    {
         let deleted = deleter.delete(PodDeletion {
             namespace: &call.info.namespace,
             name: &call.info.name,

@@ -41,7 +41,8 @@ pub(crate) fn step(share: &DaemonSetShare, scene: &mut Scene<'_>) {
         taints.retain(|taint| !taint.key.starts_with(STATE_TAINTS));
     }
     let (hash, pods) = (revision_of(template.metadata.as_ref()), scene.pods_of(&set.metadata));
-    let waiting: Waiting = pods.iter().filter(|_| !scene.may_stop_old_pods).map(Arc::as_ref).collect();
+    let kept = if scene.may_stop_old_pods { &[] } else { pods.as_slice() };
+    let waiting: Waiting = kept.iter().map(Arc::as_ref).collect();
     let plan = plan(Observed {
         set,
         hash,

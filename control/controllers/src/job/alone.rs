@@ -131,12 +131,13 @@ pub(crate) fn step(job: &mut Job, scene: &mut Scene<'_>) {
 pub(crate) fn pod_like(job: &Job, portable: &PodTemplateSpec, reported: &Pod) -> Pod {
     let reported = CachedPod::from(reported.clone());
     let spec = job.spec.clone().unwrap_or_default();
-    let create = match index(&reported).filter(|_| spec.completion_mode.as_deref() == Some("Indexed")) {
-        Some(index) => {
+    let is_indexed = spec.completion_mode.as_deref() == Some("Indexed");
+    let create = match index(&reported) {
+        Some(index) if is_indexed => {
             let failures = spec.backoff_limit_per_index.map(|_| Failures::before(&reported));
             Create::Parts(vec![IndexedPod { index, failures }])
         }
-        None => Create::Equal(1),
+        _ => Create::Equal(1),
     };
     let mut pod = Pod::clone(&new_pods(job, &own_template(job, portable), &create)(0));
     if !is_held(&reported) {

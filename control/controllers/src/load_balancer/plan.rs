@@ -23,7 +23,10 @@ pub(super) fn is_excluded(node: &Node) -> bool {
 /// The addresses at which a node is reached from outside; none where it is excluded. External addresses
 /// come before the node's own.
 pub(super) fn addresses(node: &Node) -> Vec<String> {
-    let Some(status) = node.status.as_ref().filter(|_| !is_excluded(node)) else { return Vec::new() };
+    if is_excluded(node) {
+        return Vec::new();
+    }
+    let Some(status) = &node.status else { return Vec::new() };
     let mut conditions = status.conditions.iter().flatten();
     if !conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True") {
         return Vec::new();

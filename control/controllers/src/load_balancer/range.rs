@@ -143,7 +143,10 @@ pub(super) fn assign(
         let name = node.metadata.name.as_deref().unwrap_or_default();
         (!is_serving(node), Some(name) != node_of(service), weight(&key, name))
     });
-    let node = best.filter(|_| !addresses.is_empty()).and_then(|node| node.metadata.name.clone());
+    if addresses.is_empty() {
+        return Assignment { addresses, node: None };
+    }
+    let node = best.and_then(|node| node.metadata.name.clone());
     Assignment { addresses, node }
 }
 

@@ -379,7 +379,8 @@ impl Controller {
         let held = self.api().get_opt(&name).await.map_err(ControllerError::api("reading a delegation"))?;
         let is_admitted = admitted.is_ok();
         match admitted {
-            Ok(share) => fill(&mut spec, &share, held.as_ref().filter(|_| !forgets)),
+            Ok(share) if forgets => fill(&mut spec, &share, None),
+            Ok(share) => fill(&mut spec, &share, held.as_ref()),
             Err(kube::Error::Api(status)) if (400..429).contains(&status.code) => {
                 let (node, why) = (&spec.node_name, api_message(&kube::Error::Api(status)));
                 let message =
@@ -469,8 +470,10 @@ pub(super) fn fill(spec: &mut DelegationSpec, share: &Share, held: Option<&Deleg
     }
     if earlier.iter().any(|digest| !given.contains(digest)) {
         let has_new = given.iter().any(|digest| !earlier.contains(digest));
-        let before = held.and_then(|held| held.spec.superseded_at).filter(|_| !has_new);
-        spec.superseded_at = Some(before.unwrap_or_else(Timestamp::now));
+        spec.superseded_at = match held.and_then(|held| held.spec.superseded_at) {
+            Some(before) if !has_new => Some(before),
+            _ => Some(Timestamp::now()),
+        };
     }
     let named =
         share.workload.sample_pods().into_iter().flat_map(|pod| sampan_api::refs::of_pod(&json!(pod)));

@@ -115,7 +115,10 @@ pub(super) fn has_been_ready(node: &Node, time: Duration, now: Timestamp) -> boo
 /// Whether the pods of a lost node stay because its whole site is cut off, or has only just returned. They could run nowhere
 /// else, and their eviction would restart them when the link is back.
 pub(crate) fn is_kept_by_its_site(node: &Node, nodes: &[Arc<Node>], now: Timestamp) -> bool {
-    let Some(site) = site_of(node.metadata.labels.as_ref()).filter(|_| stands_in(node)) else { return false };
+    if !stands_in(node) {
+        return false;
+    }
+    let Some(site) = site_of(node.metadata.labels.as_ref()) else { return false };
     let mut neighbours = nodes.iter().filter(|other| site_of(other.metadata.labels.as_ref()) == Some(site));
     !neighbours.any(|other| has_been_ready(other, ABANDON_TIME, now))
 }

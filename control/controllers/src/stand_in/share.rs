@@ -176,8 +176,10 @@ impl Live {
             }
             Self::DaemonSet(set, revisions) => {
                 let observed = set.status.as_ref()?.observed_generation;
-                let newest = revisions.iter().max_by_key(|revision| revision.revision);
-                let newest = newest.filter(|_| observed >= set.metadata.generation)?;
+                if observed < set.metadata.generation {
+                    return None;
+                }
+                let newest = revisions.iter().max_by_key(|revision| revision.revision)?;
                 let mut spec = set.spec.clone()?;
                 spec.template = labelled(&spec.template, history::hash_of(newest));
                 let set = DaemonSet { metadata, spec: Some(spec), status: None };
@@ -226,7 +228,7 @@ fn deployment_share(
         return None;
     }
     // A node must not get a template that is meant for others: it would be entitled to that template's Secrets.
-    let newest = newest.filter(|_| recipient.fits);
+    let newest = if recipient.fits { newest } else { None };
     let mut shared = Vec::new();
     for set in sets {
         let is_own = |pod: &&Arc<CachedPod>| {

@@ -45,7 +45,8 @@ pub(crate) fn step(share: &StatefulSetShare, scene: &mut Scene<'_>) {
         }
     }
     let mut pods = scene.pods_of(&set.metadata);
-    let waiting: Waiting = pods.iter().filter(|_| !scene.may_stop_old_pods).map(Arc::as_ref).collect();
+    let kept = if scene.may_stop_old_pods { &[] } else { pods.as_slice() };
+    let waiting: Waiting = kept.iter().map(Arc::as_ref).collect();
     let number = |value: Option<i32>| value.and_then(|value| u32::try_from(value).ok());
     let start = number(spec.ordinals.as_ref().and_then(|ordinals| ordinals.start)).unwrap_or(0);
     let end = start.saturating_add(number(spec.replicas).unwrap_or(1));

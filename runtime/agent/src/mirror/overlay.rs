@@ -181,8 +181,12 @@ fn rebased(mut served: Value, own: &Value) -> Value {
     let ends_sooner = own_meta
         .deletion_grace_period_seconds()
         .is_some_and(|grace| served_grace.is_none_or(|other| grace < other));
-    let deletion = ["deletionTimestamp", "deletionGracePeriodSeconds"].into_iter().filter(|_| ends_sooner);
-    for field in deletion.chain(["finalizers"]) {
+    let mut fields = Vec::new();
+    if ends_sooner {
+        fields.extend(["deletionTimestamp", "deletionGracePeriodSeconds"]);
+    }
+    fields.push("finalizers");
+    for field in fields {
         match own_meta.get(field) {
             Some(value) => meta::set(&mut served, field, value.clone()),
             None => drop(meta::remove(&mut served, field)),

@@ -202,7 +202,10 @@ impl Neighbours {
         loop {
             let neighbours = roster.borrow_and_update().clone();
             let misses_some = neighbours.values().any(Neighbour::is_missing);
-            let lan = bound.filter(|_| misses_some).map(Lan::of_socket).unwrap_or_default();
+            let lan = match bound {
+                Some(address) if misses_some => Lan::of_socket(address),
+                _ => Lan::default(),
+            };
             let is_offline = server.as_mut().is_some_and(|server| server.borrow_and_update().is_none());
             let uplink = history.observe(!is_offline, Instant::now());
             let presence =

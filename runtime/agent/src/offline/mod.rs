@@ -386,7 +386,10 @@ impl NodeApi {
         }
         let position = mirror.position();
         let resumes = self.shared.remote.resumes_lists();
-        let held = ask.filter(|_| resumes).and_then(|ask| CachedList::of(mirror, ask));
+        let held = match ask {
+            Some(ask) if resumes => CachedList::of(mirror, ask),
+            _ => None,
+        };
         if let Some(held) = &held {
             held.announce(&mut request);
         }
@@ -397,7 +400,9 @@ impl NodeApi {
         if let Some(held) = held {
             answer = held.complete(answer).await?;
         }
-        match (ask, overlaid.filter(|_| answer.status() == StatusCode::OK)) {
+        // The overlay applies only to objects, not to a refusal.
+        let overlaid = if answer.status() == StatusCode::OK { overlaid } else { None };
+        match (ask, overlaid) {
             (_, Some(ask)) if ask.verb == Verb::Watch => {
                 Ok(answer.map(|body| overlaid::watch(mirror, ask, cursor, body.into_data_stream().boxed())))
             }

@@ -94,7 +94,10 @@ impl Machines {
         let overlay = self.own.packets()?.overlay();
         let nodes = overlay.nodes();
         // The addresses of another site are those of its own network, where they may mean other machines than here.
-        let node = nodes.get(node).filter(|_| !overlay.is_at_another_site(node))?;
+        if overlay.is_at_another_site(node) {
+            return None;
+        }
+        let node = nodes.get(node)?;
         let Machine { server, port, key, .. } = node.machine.as_ref()?;
         let located = self.located.lock().get(&node.name).copied();
         let advertised = node.addresses.iter().map(|ip| SocketAddr::new(*ip, *port));

@@ -54,7 +54,7 @@ unsafe extern "C" fn clock_gettime(clock: i32, time: *mut [i64; 2]) -> i32 {
         7 => ClockId::Boottime,
         _ => ClockId::Monotonic,
     };
-    let simulated = WALL.try_with(Cell::get).ok().flatten().filter(|_| id == ClockId::Realtime);
+    let simulated = if id == ClockId::Realtime { WALL.try_with(Cell::get).ok().flatten() } else { None };
     let now = simulated.unwrap_or_else(|| {
         let now = rustix::time::clock_gettime(id);
         [now.tv_sec, now.tv_nsec]

@@ -107,7 +107,7 @@ impl Actor<'_> {
         self.undone.retain(|name, _| delegations.iter().any(|delegation| delegation.name() == name));
         // Most nodes have no Delegations, and need not decode their pods.
         let pods = if delegations.is_empty() { BTreeMap::new() } else { stand_in.pods() };
-        let node = stand_in.node().filter(|_| !delegations.is_empty());
+        let node = if delegations.is_empty() { None } else { stand_in.node() };
         let restores = records::restores(mirror);
         let (mut templates, mut has_open_jobs, mut has_changed) = (Templates::new(), false, false);
         for delegation in &delegations {

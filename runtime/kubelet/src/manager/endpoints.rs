@@ -12,10 +12,12 @@ use crate::pod::spec::{self, Role};
 impl Manager {
     /// Called under the pod's lock, so that an older state never replaces a newer one.
     pub(super) fn publish_summary(&self, slot: &Slot, inner: &Inner) {
-        let status = inner.reported.as_ref().filter(|_| !inner.state.gone);
+        let status = if inner.state.gone { None } else { inner.reported.as_ref() };
         let mut summary = status.and_then(|status| summarize(&inner.pod, status));
         // The status of a pod that ends with the node is not updated, since the pod starts again with the node.
-        if let Some(summary) = summary.as_mut().filter(|_| inner.state.halting.is_some()) {
+        if inner.state.halting.is_some()
+            && let Some(summary) = &mut summary
+        {
             summary.is_ready = false;
         }
         self.context.config.services.own_pods.send_if_modified(|pods| {

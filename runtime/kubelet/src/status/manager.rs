@@ -117,7 +117,9 @@ impl StatusManager {
         if entries.get(uid).is_some_and(|entry| entry.object != spec::uid(pod)) {
             entries.remove(uid);
         }
-        if let Some(entry) = entries.get_mut(uid).filter(|_| version > 0) {
+        if version > 0
+            && let Some(entry) = entries.get_mut(uid)
+        {
             // The servers were restored from a backup, and have lost what was written since.
             if version < entry.observed {
                 entry.version = 0;

@@ -160,7 +160,9 @@ impl Guard {
         if is_alone {
             watched.heard = now;
         }
-        let Some(mut state) = self.state(release).filter(|_| now - watched.heard < ABANDONED_AFTER) else {
+        let is_abandoned = now - watched.heard >= ABANDONED_AFTER;
+        let state = if is_abandoned { None } else { self.state(release) };
+        let Some(mut state) = state else {
             checkpoint.remove();
             all.remove(release);
             return None;
@@ -188,7 +190,7 @@ impl Guard {
                     watched.next_question = now + watched.questions.next_delay();
                     self.stand_in.doubt_server();
                 }
-                verdict.filter(|_| is_alone)
+                if is_alone { verdict } else { None }
             }
         };
         let goes_back = next.is_some();

@@ -157,7 +157,8 @@ impl Status {
         if rollout.is_for(&next.revision) {
             return;
         }
-        if let Some(target) = rollout.target.take().filter(|_| was_running) {
+        let target = rollout.target.take();
+        if was_running && let Some(target) = target {
             rollout.replaced.insert(0, target);
         }
         // A lower version, or the same with other variables, withdraws a revision.

@@ -135,7 +135,7 @@ impl Status {
         let is_allowed = |revision: &&Revision| !self.is_downgrade_after_restore(revision);
         let candidate = assignment.candidate.as_ref().filter(is_allowed).map(at_site);
         let otherwise = assignment.wanted.as_ref().filter(is_allowed);
-        let otherwise = otherwise.filter(|_| !self.has_any(&assignment.ahead)).map(at_site);
+        let otherwise = if self.has_any(&assignment.ahead) { None } else { otherwise.map(at_site) };
         let is_rejected =
             |revision: &&Revision| self.rejected.iter().any(|rejected| rejected.concerns(revision));
         self.rejected_bundles =

@@ -43,7 +43,10 @@ fn pod_spec(object: &Value) -> Option<&Value> {
     };
     let is_idle = object.pointer("/spec/replicas").and_then(Value::as_u64) == Some(0)
         || object.pointer("/spec/suspend") == Some(&Value::Bool(true));
-    object.pointer(pointer).filter(|_| !is_idle)
+    if is_idle {
+        return None;
+    }
+    object.pointer(pointer)
 }
 
 /// What the pods of a workload cannot start without. Pull secrets are not among that.

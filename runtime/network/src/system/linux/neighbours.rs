@@ -82,7 +82,10 @@ fn owner(frame: &[u8], address: IpAddr) -> Option<[u8; 6]> {
                 && has(62, &address.octets())
         }
     };
-    frame.get(6..)?.first_chunk().copied().filter(|_| is_owner)
+    if !is_owner {
+        return None;
+    }
+    frame.get(6..)?.first_chunk().copied()
 }
 
 /// An Ethernet frame with a broadcast ARP request. One for the sender's own address is an announcement (RFC 5227).
