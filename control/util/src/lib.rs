@@ -9,10 +9,12 @@ pub mod error;
 pub mod exposition;
 pub mod file;
 pub mod hex;
+pub mod kept;
 pub mod process;
 pub mod revocable;
 pub mod system;
 mod task;
 pub mod text;
+pub mod tree;
 
 pub use task::spawn;
