@@ -6,6 +6,7 @@ use std::sync::Arc;
 use openraft::SnapshotPolicy;
 use sampan_store::{ClusterId, DurableConfig, Level};
 
+use crate::rebuild::Floor;
 use crate::types::{Member, MemberId};
 
 /// How a member is set up.
@@ -97,7 +98,7 @@ pub enum OpenError {
 }
 
 /// What openraft is configured with.
-pub(crate) fn openraft(timing: Timing) -> Result<Arc<openraft::Config>, OpenError> {
+pub(crate) fn openraft(timing: Timing, floor: Option<Floor>) -> Result<Arc<openraft::Config>, OpenError> {
     let config = openraft::Config {
         cluster_name: "sampan".into(),
         heartbeat_interval: timing.heartbeat,
@@ -111,6 +112,7 @@ pub(crate) fn openraft(timing: Timing) -> Result<Arc<openraft::Config>, OpenErro
         // `pacemaker` triggers the heartbeats. Elections have a timer of their own.
         enable_tick: false,
         enable_pre_vote: Some(true),
+        enable_elect: floor.is_none(),
         // A leader sends entries while it still writes them to disk. After a restart it may lack entries
         // that followers have, and must not propose others at the same indexes of the same term.
         enable_leader_restore: Some(false),

@@ -20,6 +20,7 @@ pub mod peers;
 mod quic;
 mod quorum;
 mod reads;
+mod rebuild;
 mod server;
 mod session;
 mod snapshot_stream;

@@ -35,6 +35,8 @@ use writer::{Completion, Job, Writer};
 const LOOK: Duration = Duration::from_millis(50);
 /// What one read for another member takes at most: it becomes one message.
 const READ_BYTES: usize = 4 << 20;
+/// On a full device, so many of the newest entries keep their volatile changes, for members that lag a little.
+const WHOLE_ENTRIES: u64 = 256;
 
 /// The log; see the module's description. Clones are the same log.
 #[derive(Clone)]
@@ -53,6 +55,8 @@ struct Shared {
     memory: Mutex<Memory>,
     /// This member is the only one: no other member has what is not on disk yet.
     alone: AtomicBool,
+    /// See [`Log::set_rebuilding`].
+    rebuilding: AtomicBool,
     /// Whether the log's device is full.
     full: AtomicBool,
     /// See [`Wal::headroom`]; the largest number if the log keeps no reserve.
@@ -87,6 +91,7 @@ impl Log {
         let shared = Arc::new(Shared {
             memory: Mutex::new(memory),
             alone: AtomicBool::new(false),
+            rebuilding: AtomicBool::new(false),
             full: AtomicBool::new(false),
             headroom: AtomicUsize::new(usize::MAX),
             reproducible: Mutex::default(),
@@ -116,7 +121,24 @@ impl Log {
         let membership = newest.as_ref().map_or(applied, |(_, membership)| membership);
         let mut members = membership.nodes().map(|(id, _)| *id).chain(membership.voter_ids());
         let alone = membership.voter_ids().next().is_some() && members.all(|member| member == id);
-        self.shared.alone.store(alone, Ordering::SeqCst);
+        self.shared.alone.store(alone && !self.is_rebuilding(), Ordering::SeqCst);
+    }
+
+    /// Sets whether the log is being filled again by a leader. It may then end in a time when this member was alone.
+    pub(crate) fn set_rebuilding(&self, is_rebuilding: bool) {
+        self.shared.rebuilding.store(is_rebuilding, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_rebuilding(&self) -> bool {
+        self.shared.rebuilding.load(Ordering::SeqCst)
+    }
+
+    /// Frees the volatile changes of an entry some way before this one, which was just applied. It is for a full device, on
+    /// which no checkpoint lets the log drop entries.
+    pub(crate) fn forget_volatile_before(&self, applied: RaftLogId) {
+        if let Some(index) = applied.index.checked_sub(WHOLE_ENTRIES) {
+            self.shared.memory.lock().forget_volatile(index);
+        }
     }
 
     /// Whether this member is the only one.

@@ -193,6 +193,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let reply = self.apply_one(to_wal(Some(entry.log_id)), entry.payload).await;
+            if self.machine.is_full() {
+                self.log.forget_volatile_before(entry.log_id);
+            }
             match (reply, responder) {
                 (Ok(reply), Some(responder)) => responder.send(reply),
                 (Ok(_), None) => {}

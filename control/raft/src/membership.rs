@@ -129,6 +129,9 @@ async fn add(core: &Core, member: &Member) -> Result<(), ChangeError> {
     let _alone = core.changes.without_newcomers().await;
     level::check_newcomer(core, member).await?;
     if member.id != core.id {
+        core.prepare_for_newcomer().await.map_err(|_| MembershipError::Unavailable {
+            why: "this server's disk is full, so its log is not complete".into(),
+        })?;
         sole::remove(core).map_err(|error| MembershipError::Unavailable {
             why: format!("failed to record that this server is not the only one: {error}"),
         })?;

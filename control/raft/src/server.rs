@@ -18,6 +18,7 @@ use crate::level;
 use crate::log::codec;
 use crate::peers::{Incoming, Link, Outgoing, PeerError};
 use crate::quic;
+use crate::rebuild;
 use crate::snapshot_stream;
 use crate::store::{Core, RaftStore};
 use crate::types::{MemberId, TypeConfig, Vote};
@@ -32,6 +33,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const AT_ONCE: usize = 1_024;
 /// How many answers may wait to be written.
 const ANSWERS: usize = 256;
+/// How long a member whose log is full holds up a stream of entries before it ends that.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
+const REBUILDING: &str = "this member is being rebuilt";
 
 impl RaftStore {
     /// Serves all streams of a connection that are for members, until it ends. Streams for
@@ -146,6 +150,12 @@ async fn call(core: &Core, from: MemberId, message: Message) -> Option<Message> 
             core.forward.heard.record(from);
             Message::Appended(append_once(core, append).await)
         }
+        Message::Vote(request) | Message::PreVote(request) if !rebuild::may_vote(core, request.last) => {
+            Message::Voted(VoteAnswer::Failed { why: REBUILDING.to_owned() })
+        }
+        Message::Transfer(_) if core.log.is_rebuilding() => {
+            Message::Transferred(Transferred::Failed { why: REBUILDING.to_owned() })
+        }
         Message::Vote(request) => {
             let answer = core.raft.vote(convert::raft_vote_request(&request, own_vote(core))).await;
             Message::Voted(answer.map_or_else(
@@ -231,6 +241,11 @@ async fn next_append(
 ) -> Option<AppendEntriesRequest<TypeConfig>> {
     let what = match incoming.next().await {
         Ok(None) | Err(_) => return None,
+        Ok(Some(Message::Append(append))) if core.log.is_full() && !append.entries.is_empty() => {
+            // Entries would pile up in memory until the device has room for them.
+            tokio::time::sleep(FULL_PAUSE).await;
+            return None;
+        }
         Ok(Some(Message::Append(append))) => match received(core, append) {
             Ok(append) => return Some(append),
             Err(error) => error.to_string(),

@@ -2,7 +2,8 @@
 //! damaged, it tells whether going back to a snapshot can contradict another member.
 //!
 //! It has the cluster's id. It is written after the last other member's removal is committed, and removed before
-//! another member is proposed, so a crash can only leave it missing.
+//! another member is proposed, so a crash can only leave it missing. The members themselves are
+//! recorded too, for a [`crate::rebuild`].
 
 use std::io;
 use std::path::Path;
@@ -13,10 +14,11 @@ use openraft::async_runtime::WatchReceiver as _;
 use sampan_util::bounded;
 use sampan_util::file;
 
+use crate::rebuild::Group;
 use crate::store::Core;
 use crate::types::{Member, MemberId, StoredMembership};
 
-/// Keeps the marker current until Raft ends.
+/// Keeps the marker and the members current until Raft ends.
 pub(crate) async fn run(core: Arc<Core>) {
     let Some(path) = &core.sole_marker else { return };
     let (mut metrics, mut leadership) = (core.raft.server_metrics(), core.leadership.subscribe());
@@ -37,6 +39,10 @@ pub(crate) async fn run(core: Arc<Core>) {
         drop(members);
         if let Err(error) = updated {
             tracing::warn!(%error, path = %path.display(), "failed to record whether this server is the only one");
+        }
+        let group = Group::new(core.cluster().0, metrics.borrow_watched().membership_config.membership());
+        if let Err(error) = group.record(core.machine.config()) {
+            tracing::warn!(%error, "failed to record the servers from which this one can be rebuilt");
         }
         // A new cluster gets its id when its first leader begins.
         tokio::select! {

@@ -8,6 +8,7 @@ mod keeper;
 mod leadership;
 mod open;
 mod room;
+mod unlogged;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -91,11 +92,14 @@ pub(crate) struct Core {
     /// This member's own addresses, which are newer than what others know.
     pub(crate) addresses: watch::Sender<Vec<String>>,
     pub(crate) leadership: watch::Sender<Leadership>,
-    progress: Arc<Progress>,
+    pub(crate) progress: Arc<Progress>,
     pub(crate) volatile_turns: VolatileTurns,
     /// Itself, for tasks that go on without their callers.
     pub(crate) me: Weak<Core>,
     unsaved: room::Unsaved,
+    gate: unlogged::Gate,
+    /// What this member had lost, if it was being rebuilt when it was opened.
+    pub(crate) floor: Option<crate::rebuild::Floor>,
     closing: AtomicBool,
     /// Cancelled when this member stops serving, other members included.
     pub(crate) ended: CancellationToken,
@@ -167,16 +171,30 @@ impl Core {
         }
         let proposal = Proposal::new(Command::Txn { floor: 0, txn: prepared.txn });
         let is_reproducible = sampan_store::is_reproducible();
-        if is_reproducible && self.machine.is_read_only() {
-            self.room_in_memory(proposal.0.weight())?;
+        let room = if is_reproducible && self.machine.is_read_only() {
+            self.room_in_memory(proposal.0.weight()).map_err(LocalError::from)
         } else {
-            self.room(urgency, proposal.0.weight()).await?;
-        }
-        if is_reproducible {
-            self.log.allow_in_memory(&proposal);
-        }
-        sent.store(true, Ordering::Relaxed);
-        match self.submit(proposal).await? {
+            self.room(urgency, proposal.0.weight()).await
+        };
+        let reply = match room {
+            Ok(()) => {
+                if is_reproducible {
+                    self.log.allow_in_memory(&proposal);
+                }
+                sent.store(true, Ordering::Relaxed);
+                self.submit(proposal).await?
+            }
+            Err(LocalError::Storage(refusal @ (StorageError::NoSpace | StorageError::ReadOnly)))
+                if urgency == Urgency::Renewal =>
+            {
+                if self.machine.is_read_only() {
+                    self.room_in_memory(0)?;
+                }
+                Box::pin(self.apply_unlogged(&proposal.0, refusal)).await?
+            }
+            Err(error) => return Err(error),
+        };
+        match reply {
             Reply::Txn(answer) => Ok(self.machine.response(answer)?),
             other => Err(unexpected(&other)),
         }
@@ -201,11 +219,17 @@ impl Core {
 
     /// Reserves revisions, so that those of unsynced entries are not used again after a crash.
     pub(crate) async fn reserve(&self) -> Result<(), LocalError> {
-        let status = self.machine.status();
-        if !self.log.is_alone() || status.reserved > status.revision + MARGIN {
-            return Ok(());
+        match self.next_reservation() {
+            Some(reservation) => self.write(reservation).await.map(drop),
+            None => Ok(()),
         }
-        self.write(Command::Reserve { upto: status.revision + RESERVE }).await.map(drop)
+    }
+
+    /// The command that reserves further revisions, if it is due.
+    fn next_reservation(&self) -> Option<Command> {
+        let status = self.machine.status();
+        let is_due = self.log.is_alone() && status.reserved <= status.revision + MARGIN;
+        is_due.then_some(Command::Reserve { upto: status.revision + RESERVE })
     }
 
     /// Compacts history before a revision, here, on the leader.
@@ -230,7 +254,7 @@ impl Core {
             let why = format!("the cluster's level does not support the command \"{}\" yet", command.name());
             return Err(StorageError::Unavailable { why }.into());
         }
-        self.outcome(self.raft.client_write(proposal).await)
+        self.write_aligned(proposal).await
     }
 
     fn outcome(&self, written: WriteResult) -> Result<Reply, LocalError> {
@@ -326,6 +350,24 @@ impl RaftStore {
     /// Whether this member has found its device read-only. That lasts until it is opened again.
     pub fn is_read_only(&self) -> bool {
         self.core.machine.is_read_only()
+    }
+
+    /// Why this member's last write to its device has failed, unless that is only full or read-only.
+    pub fn write_error(&self) -> Option<String> {
+        self.core.machine.write_error()
+    }
+
+    /// Waits until this member has failed for good, and returns why. Only opening it again helps then.
+    pub async fn failed(&self) -> String {
+        let mut progress = self.core.machine.progress();
+        loop {
+            if let Some(why) = self.core.machine.failure() {
+                return why;
+            }
+            if progress.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
     }
 
     /// Figures for metrics.

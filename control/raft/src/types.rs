@@ -40,7 +40,13 @@ pub struct Proposal(pub Arc<Command>);
 impl Proposal {
     /// Proposes a command.
     pub fn new(command: Command) -> Self {
-        Self(Arc::new(command))
+        // A log may hold hundreds of thousands of these, which differ in nothing.
+        static FORGOTTEN: std::sync::LazyLock<Arc<Command>> =
+            std::sync::LazyLock::new(|| Arc::new(Command::Forgotten));
+        match command {
+            Command::Forgotten => Self(Arc::clone(&FORGOTTEN)),
+            command => Self(Arc::new(command)),
+        }
     }
 }
 

@@ -156,12 +156,18 @@ fn evaluate(core: &Core, turn: Vec<Waiting>) -> Vec<Evaluated> {
 
 /// Has the effects of some transactions applied; the revision of the last one.
 async fn propose(core: &Core, mut transactions: Vec<Vec<Effect>>) -> Result<u64, LocalError> {
-    core.reserve().await?;
     let command = match transactions.len() {
         1 => Command::Volatile { effects: transactions.pop().unwrap_or_default() },
         _ => Command::VolatileBatch { transactions },
     };
-    let revision = match core.write(command).await? {
+    let reply = if core.machine.is_full() && core.is_sole_leader() {
+        // Each entry would stay in memory until the next checkpoint, and take a part of the log's reserve.
+        Box::pin(core.apply_unlogged(&command, StorageError::NoSpace)).await?
+    } else {
+        core.reserve().await?;
+        core.write(command).await?
+    };
+    let revision = match reply {
         Reply::Revision(revision) => revision,
         other => return Err(LocalError::Unknown { why: format!("unexpected response: {other:?}") }),
     };

@@ -12,10 +12,16 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 
+use sampan_util::kept::is_media_error;
+
 use crate::system;
 
 /// The least that a device writes.
 const SECTOR: usize = 512;
+/// The unit in which a read fails.
+const PAGE: usize = 4096;
+/// How often a read is tried before the medium counts as damaged.
+const READ_ATTEMPTS: usize = 3;
 
 /// What the store is about to do to its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,14 +188,29 @@ impl DiskFile {
     }
 
     pub(crate) fn read_exact_at(&self, out: &mut [u8], offset: u64) -> io::Result<()> {
+        for _ in 1..READ_ATTEMPTS {
+            match self.file.read_exact_at(out, offset) {
+                Err(error) if is_media_error(&error) => {}
+                read => return read,
+            }
+        }
         self.file.read_exact_at(out, offset)
     }
 
-    /// Reads the whole file.
+    /// Reads the whole file, with zeros for the pages that the medium cannot return.
     pub(crate) fn read_all(&self) -> io::Result<Vec<u8>> {
         let len = usize::try_from(self.len()?).map_err(io::Error::other)?;
         let mut out = vec![0; len];
-        self.file.read_exact_at(&mut out, 0)?;
+        match self.file.read_exact_at(&mut out, 0) {
+            Err(error) if is_media_error(&error) => {}
+            read => return read.map(|()| out),
+        }
+        for (offset, page) in (0..).step_by(PAGE).zip(out.chunks_mut(PAGE)) {
+            match self.read_exact_at(page, offset) {
+                Err(error) if is_media_error(&error) => page.fill(0),
+                read => read?,
+            }
+        }
         Ok(out)
     }
 

@@ -99,15 +99,20 @@ impl Layer {
     pub(crate) fn compact(&mut self, from: u64, upto: u64, tombstones: Tombstones) {
         let positions: Vec<Pos> = self.records(from, upto).map(|record| record.pos).collect();
         for pos in positions {
-            let Some(prev) = self.records.get(&pos).map(|record| record.prev) else { continue };
-            if let Some(superseded) = self.remove(prev)
-                && let Some(record) = self.records.get_mut(&pos)
-            {
-                Arc::make_mut(record).prev = superseded.prev;
-            }
+            self.forget_predecessor(pos);
             if tombstones == Tombstones::Drop && pos.rev < upto {
                 self.drop_tombstone(pos);
             }
+        }
+    }
+
+    /// Forgets the record that the one at `pos` supersedes, if this layer has both.
+    pub(crate) fn forget_predecessor(&mut self, pos: Pos) {
+        let Some(prev) = self.records.get(&pos).map(|record| record.prev) else { return };
+        if let Some(superseded) = self.remove(prev)
+            && let Some(record) = self.records.get_mut(&pos)
+        {
+            Arc::make_mut(record).prev = superseded.prev;
         }
     }
 

@@ -43,7 +43,7 @@ pub use disjoint::Disjoint;
 pub use disk::{Disk, DiskFaults, DiskOp};
 pub use durable::{
     Applied, Background, Build, Compaction, CompactionScope, Cut, DurableConfig, DurableLog, KeyFileFault,
-    Machine, OpenError, Opened, Prepared, Stats, StoreStatus,
+    LostWrites, Machine, OpenError, Opened, Prepared, Stats, StoreStatus, TablesHook, WRITE_RETRY_LIMIT,
 };
 pub use level::{Level, UnknownVersion};
 pub use machine::EncodedTxnResponse;

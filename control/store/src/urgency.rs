@@ -7,6 +7,8 @@ use crate::types::Txn;
 pub enum Urgency {
     /// It gets none of the log's reserve.
     Ordinary,
+    /// It renews a lease. Like an ordinary one it gets none of the reserve, but a sole member keeps it in memory instead.
+    Renewal,
     /// It reports what runs, and may use the first half of the reserve.
     Status,
     /// It leads to free space, and may use all of the reserve.

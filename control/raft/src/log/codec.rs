@@ -42,7 +42,7 @@ pub(crate) fn stored_payload_of(entry: &Entry) -> io::Result<Bytes> {
     }
 }
 
-fn placeholder(entry: &Entry) -> Option<Command> {
+pub(super) fn placeholder(entry: &Entry) -> Option<Command> {
     match &entry.payload {
         EntryPayload::Normal(Proposal(command)) => command.placeholder(),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,

@@ -108,6 +108,17 @@ impl Memory {
         }
     }
 
+    /// Replaces an entry's volatile changes by their placeholder, as the disk has it.
+    pub(super) fn forget_volatile(&mut self, index: u64) {
+        let Some(at) = self.first_index().and_then(|first| index.checked_sub(first)) else { return };
+        let Some(entry) = usize::try_from(at).ok().and_then(|at| self.entries.get_mut(at)) else { return };
+        if let Some(placeholder) = codec::placeholder(entry) {
+            let before = codec::weight(entry);
+            entry.payload = EntryPayload::Normal(Proposal::new(placeholder));
+            self.bytes = (self.bytes + codec::weight(entry)).saturating_sub(before);
+        }
+    }
+
     pub(super) fn membership(&self) -> Option<(RaftLogId, Membership<MemberId, Member>)> {
         self.entries.iter().rev().find_map(|entry| match &entry.payload {
             EntryPayload::Membership(membership) => Some((entry.log_id, membership.clone())),

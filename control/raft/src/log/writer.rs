@@ -5,6 +5,8 @@
 //! written: they become blank ones, which cost nothing, and their proposers get an error.
 //! A member of many cannot: others may have them already. It waits for space.
 //!
+//! A write that the medium refuses is made again from memory, in another segment, while its callers wait.
+//!
 //! On a read-only device a member that is alone goes on in memory, and takes back every entry that a client would take
 //! for stored. A member of many fails, so that it neither acknowledges nor votes.
 
@@ -12,12 +14,14 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::EntryPayload;
 use openraft::storage::IOFlushed;
 use sampan_store::wal::{LogId, Record, Wal};
-use sampan_store::{Background, Command, Machine};
+use sampan_store::{Background, Command, Machine, WRITE_RETRY_LIMIT};
+use sampan_util::backoff;
+use sampan_util::kept::is_media_error;
 use tokio::sync::oneshot;
 
 use super::{Shared, codec, no_space};
@@ -29,6 +33,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const PUT_OFF: usize = 10_000;
 /// How often a member that must wait for space tries a full device again.
 const RETRY: Duration = Duration::from_millis(200);
+/// The longest pause before a write that the medium has refused is tried again.
+const MAX_RETRY: Duration = Duration::from_secs(2);
 
 /// The caller that waits for a write.
 pub(super) enum Completion {
@@ -112,6 +118,23 @@ struct Batch {
     durable: Vec<RaftLogId>,
     purge: Option<LogId>,
     then: Option<WriterFlow>,
+}
+
+/// The failed attempts at one write.
+#[derive(Default)]
+struct Failures {
+    count: u32,
+    since: Option<Instant>,
+}
+
+impl Failures {
+    /// Counts another one. Returns the pause before the next attempt; `None` if it is time to give up.
+    fn next_pause(&mut self) -> Option<Duration> {
+        let since = *self.since.get_or_insert_with(Instant::now);
+        let pause = backoff::exponential(RETRY, MAX_RETRY, self.count);
+        self.count += 1;
+        (since.elapsed() < WRITE_RETRY_LIMIT).then_some(pause)
+    }
 }
 
 impl Writer {
@@ -257,9 +280,14 @@ impl Writer {
             self.put_off.retain(|record| !matches!(record, Record::Committed(_)));
             self.put_off.insert(0, Record::Committed(to_wal(committed)));
         }
+        let mut failures = Failures::default();
         loop {
             match self.append_chunks() {
                 Ok(()) => {
+                    if failures.count > 0 {
+                        tracing::info!("the store's log can be written again");
+                        self.record_error(None);
+                    }
                     self.committed = self.committed.max(committed);
                     self.record_disk_full(shared, false);
                     return Ok(());
@@ -278,11 +306,25 @@ impl Writer {
                         return Err(error);
                     }
                 }
-                Err(error) => {
-                    if !self.machine.upgrade().is_some_and(|machine| machine.failed_as_read_only(&error)) {
-                        self.fail(&error);
-                    }
+                Err(error)
+                    if self.machine.upgrade().is_some_and(|machine| machine.failed_as_read_only(&error)) =>
+                {
                     return Err(error);
+                }
+                Err(error) => {
+                    let ending = last_chance || shared.ending.load(Ordering::SeqCst);
+                    let may_retry =
+                        is_media_error(&error) && self.background == Background::Threads && !ending;
+                    match failures.next_pause() {
+                        Some(pause) if may_retry => {
+                            self.record_error(Some(&error));
+                            std::thread::sleep(pause);
+                        }
+                        _ => {
+                            self.fail(&error);
+                            return Err(error);
+                        }
+                    }
                 }
             }
         }
@@ -349,6 +391,17 @@ impl Writer {
                 full || shared.headroom.load(Ordering::SeqCst) < machine.config().segment_bytes,
             );
         }
+    }
+
+    /// Reports the error of a write that is tried again, or that one has succeeded.
+    fn record_error(&self, error: Option<&io::Error>) {
+        let Some(machine) = self.machine.upgrade() else { return };
+        let dir = machine.config().dir.display();
+        let why = error.map(|error| format!("failed to write the log in {dir}: {error}"));
+        if let Some(why) = &why {
+            tracing::warn!("{why}; retrying");
+        }
+        machine.record_log_error(why);
     }
 
     fn fail(&mut self, error: &io::Error) {

@@ -110,11 +110,13 @@ async fn begin(core: &Arc<Core>, term: u64) -> Result<(), Duration> {
     let skip = !core.machine.config().volatile_prefixes.is_empty();
     let begun = async {
         core.skip_unsaved_revisions().await?;
+        core.skip_lost_revisions().await?;
         // The log may have named the cluster meanwhile; then this ID is ignored.
-        core.write(Command::BeginLeadership { cluster, skip }).await
+        core.write(Command::BeginLeadership { cluster, skip }).await?;
+        core.forget_lost_history().await
     };
     let (full, pause) = match begun.await {
-        Ok(_) => {
+        Ok(()) => {
             let still = {
                 let metrics = core.raft.server_metrics();
                 let now = metrics.borrow_watched();

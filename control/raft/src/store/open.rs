@@ -29,6 +29,7 @@ use crate::pacemaker;
 use crate::peers::Peers;
 use crate::quorum::LeaderAbsence;
 use crate::reads::Reads;
+use crate::rebuild::{self, Floor};
 use crate::snapshot_stream::Inbox;
 use crate::sole;
 use crate::types::{Entry, Member, MemberId, from_wal, to_wal};
@@ -99,7 +100,9 @@ impl RaftStore {
         peers: Arc<dyn Peers>,
     ) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
         Box::pin(async move {
-            let options = config::openraft(config.timing)?;
+            // Whoever forces a new cluster accepts that this member lacks what it had lost.
+            let floor = if start == Start::ForceNew { None } else { Floor::read(&config.store)? };
+            let options = config::openraft(config.timing, floor)?;
             let unusable = |error: std::io::Error| OpenError::Log {
                 dir: config.store.dir.display().to_string(),
                 why: error.to_string(),
@@ -111,7 +114,14 @@ impl RaftStore {
             let log = Log::open(wal, entries, &machine).map_err(unusable)?;
             // Whatever happens from here on, the writer ends before the directory is released.
             let guard = Guard { log: Some(log.clone()), machine: Arc::clone(&machine) };
-            let members = join_or_found(&config, start, &log, &machine).await?;
+            let members = match floor {
+                Some(floor) => {
+                    log.set_rebuilding(true);
+                    floor.raise_vote(&log).await.map_err(unusable)?;
+                    newest_membership(&log, &machine).map_err(unusable)?
+                }
+                None => join_or_found(&config, start, &log, &machine).await?,
+            };
             log.set_membership(config.member.id, &members);
             let id = config.member.id;
             let status = machine.status();
@@ -145,6 +155,8 @@ impl RaftStore {
                 volatile_turns: VolatileTurns::default(),
                 me: Weak::clone(me),
                 unsaved: super::room::Unsaved::default(),
+                gate: super::unlogged::Gate::default(),
+                floor,
                 closing: AtomicBool::new(false),
                 ended: CancellationToken::new(),
             });
@@ -164,7 +176,7 @@ impl RaftStore {
             sampan_util::spawn(keeper::purge(Arc::clone(core))),
             sampan_util::spawn(keeper::forget(Arc::clone(core))),
             sampan_util::spawn(level::run(Arc::clone(core))),
-            sampan_util::spawn(sole::run(Arc::clone(core))),
+            sampan_util::spawn(record_group(Arc::clone(core))),
             sampan_util::spawn(volatile_sync::run(Arc::clone(core))),
             sampan_util::spawn(membership::announce(Arc::clone(core))),
         ]);
@@ -190,6 +202,12 @@ impl RaftStore {
         core.machine.check().map_err(|error| failed(error.to_string()))?;
         Ok(())
     }
+}
+
+/// Keeps the files about the group current. A rebuild passes through old memberships, which must not be recorded.
+async fn record_group(core: Arc<Core>) {
+    rebuild::finish(&core).await;
+    sole::run(core).await;
 }
 
 /// A member that was started to behave as an older build refuses a log above that build's level; the
@@ -292,6 +310,7 @@ async fn join_or_found(
                 true => sampan_store::OpenError::NoSpace { path: config.store.dir.clone() }.into(),
                 false => unusable(error),
             })?;
+            drop(std::fs::remove_file(config.store.rebuilding_file()));
             tracing::info!(member = %config.member, "this member now forms a new single-member cluster");
             Ok(alone)
         }

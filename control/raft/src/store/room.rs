@@ -29,7 +29,7 @@ pub(crate) struct Unsaved {
 /// The headroom that a log with so large a reserve must have for a write of `bytes`.
 fn needed_headroom(urgency: Urgency, bytes: usize, reserve: usize) -> usize {
     match urgency {
-        Urgency::Ordinary => reserve,
+        Urgency::Ordinary | Urgency::Renewal => reserve,
         // The last sixteenth is for the entries that each start writes.
         Urgency::Cleanup if bytes <= SMALL_CLEANUP => reserve / 16 + bytes,
         Urgency::Status | Urgency::Cleanup => (reserve / 2 + bytes).min(reserve),
@@ -52,7 +52,7 @@ impl Core {
         }
         match self.machine.room().await {
             // The overlay then grows beyond its limit, by no more than the log has room for.
-            Err(StorageError::NoSpace) if urgency != Urgency::Ordinary => Ok(()),
+            Err(StorageError::NoSpace) if matches!(urgency, Urgency::Status | Urgency::Cleanup) => Ok(()),
             room => Ok(room?),
         }
     }
@@ -67,6 +67,24 @@ impl Core {
             && status.revision < *last
             && self.unsaved.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if fits { Ok(()) } else { Err(StorageError::ReadOnly) }
+    }
+
+    /// Before a member leads: skips the revisions of the writes that its log has lost.
+    pub(super) async fn skip_lost_revisions(&self) -> Result<(), LocalError> {
+        match self.machine.unused_revision() {
+            Some(upto) => self.write(Command::Reserve { upto }).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// After that: makes all clients list again, because they may have seen those writes.
+    pub(super) async fn forget_lost_history(&self) -> Result<(), LocalError> {
+        match self.machine.unused_revision() {
+            Some(revision) if !self.machine.is_read_only() => {
+                self.write(Command::Compact { revision }).await.map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Before a sole member leads: skips the revisions that an earlier process may have used on a read-only device.

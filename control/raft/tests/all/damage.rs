@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use sampan_store::{DurableConfig, OpenError, Storage};
+use sampan_store::{DurableConfig, LostWrites, OpenError, Storage};
+use sampan_util::kept::{Outcome, findings};
 
 use crate::directory::{everything, refusal};
 use crate::support::{all, get, noise, open, put, small};
@@ -19,6 +20,11 @@ async fn filled(config: &DurableConfig) {
         put(&store, &format!("/k/{at:03}"), noise(at, 500)).await;
     }
     store.close().await.unwrap();
+}
+
+fn first_segment(dir: &std::path::Path) -> std::path::PathBuf {
+    let files = std::fs::read_dir(dir.join("wal")).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).min().unwrap()
 }
 
 #[tokio::test]
@@ -81,6 +87,43 @@ async fn a_missing_log_is_not_taken_for_an_empty_log() {
 }
 
 #[tokio::test]
+async fn lost_writes_are_refused_or_reported_until_their_note_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = small(dir.path());
+    let store = open(&config).await;
+    let mut middle = 0;
+    for at in 0..10 {
+        put(&store, &format!("/k/{at}"), noise(at, 500)).await;
+        if at == 4 {
+            middle = store.stats().log_bytes as usize;
+        }
+    }
+    let newest = store.revision();
+    drop(store);
+    let segment = first_segment(dir.path());
+    let mut bytes = std::fs::read(&segment).unwrap();
+    bytes[middle + 200..middle + 300].fill(0);
+    std::fs::write(&segment, &bytes).unwrap();
+    let error = refusal(&config).await;
+    assert!(matches!(&error, OpenError::Corrupt { path, .. } if *path == segment), "{error:?}");
+
+    config.lost_writes = LostWrites::Accept;
+    for _ in 0..2 {
+        let store = open(&config).await;
+        assert_eq!(all(&store).await.len(), 5);
+        assert!(put(&store, "/k/0", "again").await > newest, "a revision is used twice");
+        let [loss] = findings(dir.path(), Outcome::Lost).try_into().unwrap();
+        assert!(loss.contains(segment.to_str().unwrap()) && loss.contains("/k/6"), "{loss}");
+    }
+    let note = everything(dir.path()).into_keys().find(|name| name.ends_with("lost-writes.txt")).unwrap();
+    let note = dir.path().join(note);
+    assert!(std::fs::read_to_string(&note).unwrap().contains("/k/9"));
+    std::fs::remove_file(note).unwrap();
+    drop(open(&config).await);
+    assert!(findings(dir.path(), Outcome::Lost).is_empty());
+}
+
+#[tokio::test]
 async fn garbage_behind_the_logs_end_does_no_harm() {
     let dir = tempfile::tempdir().unwrap();
     let config = small(dir.path());
@@ -90,7 +133,7 @@ async fn garbage_behind_the_logs_end_does_no_harm() {
     }
     let end = store.stats().log_bytes as usize;
     drop(store);
-    let segment = std::fs::read_dir(dir.path().join("wal")).unwrap().next().unwrap().unwrap().path();
+    let segment = first_segment(dir.path());
     let mut bytes = std::fs::read(&segment).unwrap();
     let garbage = noise(1, bytes.len() - end);
     bytes[end..].copy_from_slice(&garbage);

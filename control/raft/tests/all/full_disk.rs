@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use sampan_raft::RaftStore;
-use sampan_store::{DiskFaults, DiskOp, DurableConfig, Op, StorageError, Urgency};
+use sampan_store::{
+    Compare, DiskFaults, DiskOp, DurableConfig, Op, Storage as _, StorageError, Txn, Urgency,
+};
 
-use crate::support::{all, eventually, get, noise, open, put, settled, small, try_put};
+use crate::support::{all, bytes, eventually, get, noise, open, put, put_txn, settled, small, try_put};
 
 /// A device that is full for the log, for the tables, or now and then.
 #[derive(Default)]
@@ -147,6 +149,48 @@ async fn the_reserve_of_the_log_is_for_statuses_and_then_for_cleanups_alone() {
     device.no_new_files.store(false, Ordering::SeqCst);
     put(&store, "/ordinary/again", "1").await;
     assert_eq!(all(&store).await.len() as u64, acknowledged + 1);
+}
+
+#[tokio::test]
+async fn leases_are_renewed_for_ever_and_take_nothing_of_the_reserve() {
+    let dir = tempfile::tempdir().unwrap();
+    let device = Arc::new(Device::default());
+    let mut config = config(dir.path(), &device);
+    config.volatile_prefixes = vec!["/volatile/".into()];
+    config.urgency = Some(|txn| match txn.success.first() {
+        Some(Op::Put { key, .. }) if key.starts_with(b"/cleanup") => Urgency::Cleanup,
+        Some(Op::Put { key, .. }) if key.starts_with(b"/lease") => Urgency::Renewal,
+        _ => Urgency::Ordinary,
+    });
+    // No checkpoint frees a segment.
+    config.checkpoint_bytes = 1 << 20;
+    let store = settled(&config).await;
+    let mut renewed = put(&store, "/lease", "first").await;
+    device.no_new_files.store(true, Ordering::SeqCst);
+    device.tables_full.store(true, Ordering::SeqCst);
+    while try_put(&store, "/ordinary", noise(0, 1_000)).await.is_ok() {}
+
+    // These renewals are many times the size of the reserve, and of what the store may hold in memory.
+    let before = store.stats().log_bytes;
+    for at in 0..5_000 {
+        put(&store, "/volatile/lease", noise(at, 1_000)).await;
+        let unchanged = vec![Compare::ModRevision { key: bytes("/lease"), revision: renewed }];
+        let response =
+            store.txn(Txn { compares: unchanged, ..put_txn("/lease", noise(at, 1_000)) }).await.unwrap();
+        assert!(response.succeeded);
+        renewed = response.revision;
+    }
+    assert!(store.stats().log_bytes - before < 2_000, "the renewals have used the log");
+
+    // A write that is logged after them has the same revision in a replay.
+    put(&store, "/cleanup", "done").await;
+    let stored = (get(&store, "/lease").await.unwrap(), get(&store, "/cleanup").await.unwrap());
+    assert_eq!(stored.0.value, noise(4_999, 1_000));
+    drop(store);
+    let store = open(&config).await;
+    let replayed = get(&store, "/lease").await.unwrap();
+    assert_eq!((replayed.value, replayed.mod_revision), (stored.0.value, stored.0.mod_revision));
+    assert_eq!(get(&store, "/cleanup").await.unwrap(), stored.1);
 }
 
 #[tokio::test]

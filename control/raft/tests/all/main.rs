@@ -14,6 +14,7 @@ mod crash;
 mod damage;
 mod directory;
 mod durable;
+mod failing_medium;
 mod format;
 mod full_disk;
 mod leases;

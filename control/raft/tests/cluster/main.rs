@@ -17,6 +17,7 @@ mod membership;
 mod net;
 mod quic;
 mod reads;
+mod rebuild;
 mod relay;
 mod snapshots;
 mod support;

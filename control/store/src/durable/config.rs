@@ -70,12 +70,26 @@ pub struct DurableConfig {
     /// Where the work behind the writes is done.
     pub background: Background,
     /// If set, the tables are verified whole when they are opened, however large they are, and this is called whenever
-    /// they are found damaged later. It must not use the store.
-    pub on_damage: Option<Arc<dyn Fn() + Send + Sync>>,
+    /// they are found damaged or unreadable later.
+    pub on_damage: Option<TablesHook>,
+    /// What is done if the log has lost writes.
+    pub lost_writes: LostWrites,
     /// If set, the log keeps a segment in reserve, which on a full device only urgent transactions may use.
     pub urgency: Option<Classifier>,
     /// For tests: where the disk fails.
     pub faults: Option<Arc<dyn DiskFaults>>,
+}
+
+/// Gets the error of an access to the tables. It must not use the store.
+pub type TablesHook = Arc<dyn Fn(&StorageError) + Send + Sync>;
+
+/// What is done with a log that has lost writes which the tables do not hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LostWrites {
+    /// The store is not opened, and nothing is changed.
+    Refuse,
+    /// The store goes on without them, and reports the loss. That is safe only where no other member has them.
+    Accept,
 }
 
 /// When history is compacted.
@@ -111,9 +125,20 @@ impl DurableConfig {
             level: Level::NEWEST,
             background: Background::Threads,
             on_damage: None,
+            lost_writes: LostWrites::Refuse,
             urgency: None,
             faults: None,
         }
+    }
+
+    /// The file in which the part that orders the commands keeps the group's members. A restore removes it.
+    pub fn members_file(&self) -> PathBuf {
+        self.dir.join(super::dir::MEMBERS_FILE)
+    }
+
+    /// The file that exists while this member is rebuilt from the others. A restore removes it.
+    pub fn rebuilding_file(&self) -> PathBuf {
+        self.dir.join(super::dir::REBUILDING_FILE)
     }
 
     /// What is wrong with the values, if anything is.

@@ -10,8 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use sampan_util::bounded;
-use sampan_util::file;
+use sampan_util::{bounded, file, kept};
 
 use super::error::OpenError;
 use crate::disk::{is_read_only, unless_read_only};
@@ -33,6 +32,9 @@ const SEALED_FILE: &str = "sealed";
 /// Names the member that waits here to be added to a group.
 const JOINING_FILE: &str = "joining";
 const LAST_GOOD_FILE: &str = "last-good.snapshot";
+/// What the part that orders the commands knows of the group apart from tables and log. A restore voids it.
+pub(super) const MEMBERS_FILE: &str = "members.json";
+pub(super) const REBUILDING_FILE: &str = "rebuilding.json";
 const DAMAGED_PREFIX: &str = "damaged-";
 
 /// A data directory of ours, locked.
@@ -130,11 +132,8 @@ impl DataDir {
 
     /// The member that waits here to be added to a group.
     pub(super) fn joining(&self) -> io::Result<Option<u64>> {
-        match bounded::read_small(self.path.join(JOINING_FILE)) {
-            Ok(text) => Ok(u64::from_str_radix(String::from_utf8_lossy(&text).trim_end(), 16).ok()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        let text = kept::read(&self.path.join(JOINING_FILE))?.unwrap_or_default();
+        Ok(u64::from_str_radix(String::from_utf8_lossy(&text).trim_end(), 16).ok())
     }
 
     /// Remembers which member waits here, or that none does any more.
@@ -168,8 +167,15 @@ impl DataDir {
         Ok(())
     }
 
-    /// Moves tables and log aside, as evidence.
-    pub(super) fn set_aside(&self) -> io::Result<()> {
+    /// The directories with the evidence of earlier damage.
+    pub(super) fn set_aside_directories(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(&self.path).into_iter().flatten().flatten();
+        let aside = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DAMAGED_PREFIX));
+        aside.map(|entry| entry.path()).collect()
+    }
+
+    /// Creates another such directory.
+    pub(super) fn make_aside_directory(&self) -> io::Result<PathBuf> {
         let seconds = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
             .map_or(0, |elapsed| elapsed.as_secs());
@@ -178,6 +184,20 @@ impl DataDir {
             .find(|path| !path.exists())
             .ok_or(io::ErrorKind::AlreadyExists)?;
         std::fs::DirBuilder::new().mode(0o700).create(&aside)?;
+        Ok(aside)
+    }
+
+    /// Removes what is known of the group apart from tables and log.
+    pub(super) fn forget_group(&self) -> io::Result<()> {
+        for name in [MEMBERS_FILE, REBUILDING_FILE] {
+            remove(std::fs::remove_file(self.path.join(name)))?;
+        }
+        Ok(())
+    }
+
+    /// Moves tables and log aside, as evidence.
+    pub(super) fn set_aside(&self) -> io::Result<()> {
+        let aside = self.make_aside_directory()?;
         for name in [WAL_DIR, TABLES_FILE] {
             remove(std::fs::rename(self.path.join(name), aside.join(name)))?;
         }
@@ -189,14 +209,10 @@ impl DataDir {
 /// The format of the store that `path` holds, if it holds one.
 fn is_ours(path: &Path, newest: Level) -> Result<Option<u32>, OpenError> {
     let file = path.join(FORMAT_FILE);
-    let content = match bounded::read_small(&file) {
-        Ok(content) => Some(content),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(source) => return Err(OpenError::io(&file, source)),
-    };
+    let content = kept::read(&file).map_err(|source| OpenError::io(&file, source))?;
     let supported = newest.format();
     match content.as_deref().and_then(parse_format) {
-        Some(found) if (1..=supported).contains(&found) => Ok(Some(found)),
+        Some(found) if found <= supported => Ok(Some(found)),
         Some(found) => Err(OpenError::NewerFormat { path: path.to_owned(), found, supported }),
         // The tables and the log state their own versions, and `DataDir::mark` writes the file again.
         None if was_used(path).map_err(|source| OpenError::io(path, source))? => Ok(Some(OLDEST_FORMAT)),
@@ -209,7 +225,13 @@ fn is_ours(path: &Path, newest: Level) -> Result<Option<u32>, OpenError> {
 }
 
 fn parse_format(content: &[u8]) -> Option<u32> {
-    std::str::from_utf8(content).ok()?.strip_prefix(FORMAT_WORD)?.trim().parse().ok()
+    std::str::from_utf8(content)
+        .ok()?
+        .strip_prefix(FORMAT_WORD)?
+        .trim()
+        .parse()
+        .ok()
+        .filter(|format| *format > 0)
 }
 
 /// Whether the directory has files that are only written after `format`: a log segment, or the last good snapshot.

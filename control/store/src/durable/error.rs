@@ -130,6 +130,9 @@ impl OpenError {
 
     pub(super) fn tables(path: &Path, last_good: Option<PathBuf>, error: TablesError) -> Self {
         match error {
+            TablesError::Io(source) if sampan_util::kept::is_media_error(&source) => {
+                Self::corrupt(path, &format!("the file cannot be read: {source}"), last_good)
+            }
             TablesError::Io(source) if source.kind() != io::ErrorKind::NotFound => Self::io(path, source),
             TablesError::Io(_) => Self::corrupt(path, "the file is missing", last_good),
             TablesError::Corrupt(why) => Self::corrupt(path, &why, last_good),

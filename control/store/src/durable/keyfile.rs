@@ -2,7 +2,7 @@
 //!
 //! One line a key: its number and 64 hex digits. The data directory keeps, under `sealed`, a
 //! value sealed with each key that was ever used there, so that a lost or foreign key file is
-//! noticed before anything is written with it.
+//! noticed before anything is written with it. The file has a second copy, because nothing can make its keys again.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -11,8 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use bytes::BytesMut;
-use sampan_util::bounded;
-use sampan_util::{file, hex};
+use sampan_util::{file, hex, kept};
 
 use super::dir::DataDir;
 use super::error::{KeyFileFault, OpenError};
@@ -31,22 +30,22 @@ pub(super) fn load_or_make(
 ) -> Result<Option<Keyring>, OpenError> {
     let problem = |fault| OpenError::Keys { path: path.to_owned(), fault };
     let proofs = read_proofs(dir)?;
-    let ring = match read(path) {
-        Ok(text) => {
-            let secrets = parse(&text).ok_or_else(|| problem(KeyFileFault::Malformed))?;
-            let mode =
-                std::fs::metadata(path).map_err(|source| OpenError::io(path, source))?.permissions().mode();
-            if mode & 0o077 != 0 {
-                return Err(problem(KeyFileFault::Permissions(mode & 0o777)));
-            }
-            Keyring::from_secrets(secrets)
+    let ring_of = |content: &[u8]| parse(&String::from_utf8_lossy(content)).and_then(Keyring::from_secrets);
+    let is_intact =
+        |content: &[u8]| ring_of(content).is_some_and(|ring| check_proofs(&ring, &proofs).is_ok());
+    let content = kept::read_with_copy(path, &is_intact).map_err(|source| OpenError::io(path, source))?;
+    let mut ring = None;
+    if let Some(content) = &content {
+        ring = Some(ring_of(content).ok_or_else(|| problem(KeyFileFault::Malformed))?);
+        let mode = std::fs::metadata(path).map_or(0, |file| file.permissions().mode());
+        if mode & 0o077 != 0 {
+            return Err(problem(KeyFileFault::Permissions(mode & 0o777)));
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(source) => return Err(OpenError::io(path, source)),
-    };
+    }
     match (ring, proofs.is_empty(), wanted) {
         (Some(ring), _, _) => {
             check_proofs(&ring, &proofs).map_err(problem)?;
+            kept::keep_with_copy(path, &content.unwrap_or_default());
             if wanted == Sealing::Yes {
                 prove(dir, &ring)?;
             }
@@ -77,14 +76,17 @@ pub(super) fn save(path: &Path, ring: &Keyring) -> io::Result<()> {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{id} {}", hex::encode(secret));
     }
-    file::replace_private(path, text.as_bytes())
+    file::replace_private(path, text.as_bytes())?;
+    kept::keep_with_copy(path, text.as_bytes());
+    Ok(())
 }
 
 /// Records that the ring's keys are in use in this directory.
 pub(super) fn prove(dir: &DataDir, ring: &Keyring) -> Result<(), OpenError> {
     let path = dir.sealed();
     let known = read_proofs(dir)?;
-    if ring.secrets().all(|(id, _)| known.contains_key(&id)) {
+    let is_complete = ring.secrets().all(|(id, _)| known.contains_key(&id));
+    if is_complete && kept::read(&path).is_ok_and(|file| kept::has_checksum(&file.unwrap_or_default())) {
         return Ok(());
     }
     let mut text = String::new();
@@ -96,7 +98,12 @@ pub(super) fn prove(dir: &DataDir, ring: &Keyring) -> Result<(), OpenError> {
         })?;
         let _ = writeln!(text, "{id} {}", hex::encode(&sealed));
     }
-    file::replace_private(&path, text.as_bytes()).map_err(|source| OpenError::io(&path, source))
+    match file::replace_private(&path, &kept::with_checksum(text.as_bytes())) {
+        Ok(()) => Ok(()),
+        // The keys are the right ones, so a full or read-only disk need not stop the start.
+        Err(_) if is_complete => Ok(()),
+        Err(source) => Err(OpenError::io(&path, source)),
+    }
 }
 
 fn check_proofs(ring: &Keyring, proofs: &BTreeMap<u32, Vec<u8>>) -> Result<(), KeyFileFault> {
@@ -114,18 +121,11 @@ fn check_proofs(ring: &Keyring, proofs: &BTreeMap<u32, Vec<u8>>) -> Result<(), K
 /// The proofs on file. Damaged ones are left out; [`prove`] writes them again.
 fn read_proofs(dir: &DataDir) -> Result<BTreeMap<u32, Vec<u8>>, OpenError> {
     let path = dir.sealed();
-    match read(&path) {
-        Ok(text) => {
-            let proofs = text.lines().filter_map(lines).flatten();
-            Ok(proofs.filter(|(_, proof)| proof.len() == Keyring::OVERHEAD + PROOF.len()).collect())
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
-        Err(source) => Err(OpenError::io(&path, source)),
-    }
-}
-
-fn read(path: &Path) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&bounded::read_small(path)?).into_owned())
+    let file = kept::read(&path).map_err(|source| OpenError::io(&path, source))?.unwrap_or_default();
+    let content = kept::verified(&file).inspect_err(|error| kept::repaired(&path, error)).unwrap_or_default();
+    let text = String::from_utf8_lossy(content);
+    let proofs = text.lines().filter_map(lines).flatten();
+    Ok(proofs.filter(|(_, proof)| proof.len() == Keyring::OVERHEAD + PROOF.len()).collect())
 }
 
 fn parse(text: &str) -> Option<BTreeMap<u32, Secret>> {

@@ -12,11 +12,13 @@ mod dir;
 mod error;
 mod keyfile;
 mod last_good;
+mod log_damage;
 mod open;
 mod restore;
 mod seals;
 mod shared;
 mod stats;
+mod unlogged;
 mod volatile;
 
 use std::sync::Arc;
@@ -39,12 +41,12 @@ use crate::types::{RangeRequest, RangeResponse, Revision, Txn, TxnResponse, Watc
 use crate::volatile::VolatileState;
 use crate::wal::{LogId, Wal};
 use checkpointer::Job;
-pub use config::{Background, Compaction, DurableConfig};
+pub use config::{Background, Compaction, DurableConfig, LostWrites, TablesHook};
 pub use cut::{Build, Cut};
 pub use error::{KeyFileFault, OpenError};
 use sampan_util::error::chain;
-pub use shared::DurableLog;
 use shared::Shared;
+pub use shared::{DurableLog, WRITE_RETRY_LIMIT};
 pub use stats::Stats;
 
 /// An opened data directory.
@@ -68,6 +70,10 @@ pub struct Machine {
     thread: Mutex<Option<JoinHandle<()>>>,
     /// The log's last entry when it was opened: what comes up to here was applied before.
     replayed: LogId,
+    /// See [`Machine::unused_revision`].
+    unused_revision: Option<u64>,
+    /// `None` while the log has all changes.
+    unlogged: Mutex<Option<unlogged::Unlogged>>,
 }
 
 /// A transaction that keeps the rules, its values in their envelopes.
@@ -146,11 +152,23 @@ pub enum CompactionScope {
 impl Machine {
     /// Opens a data directory, making it if there is none.
     pub async fn open(config: DurableConfig) -> Result<Opened, OpenError> {
+        Self::open_by(open::open, config).await
+    }
+
+    /// Moves the tables and the log of a data directory aside, and opens it without any state.
+    pub async fn open_empty(config: DurableConfig) -> Result<Opened, OpenError> {
+        Self::open_by(open::open_empty, config).await
+    }
+
+    async fn open_by(
+        open: fn(DurableConfig) -> Result<Opened, OpenError>,
+        config: DurableConfig,
+    ) -> Result<Opened, OpenError> {
         if config.background == Background::Inline {
-            return open::open(config);
+            return open(config);
         }
         let dir = config.dir.clone();
-        match tokio::task::spawn_blocking(move || open::open(config)).await {
+        match tokio::task::spawn_blocking(move || open(config)).await {
             Ok(result) => result,
             Err(error) => Err(OpenError::io(&dir, std::io::Error::other(error))),
         }
@@ -160,6 +178,11 @@ impl Machine {
     pub fn set_log(&self, log: Arc<dyn DurableLog>) {
         // Only the first counts; there is one log.
         let _ = self.shared.log.set(log);
+    }
+
+    /// If the log has lost writes when it was opened: a revision above all that they can have had.
+    pub fn unused_revision(&self) -> Option<u64> {
+        self.unused_revision
     }
 
     /// How the machine was set up.
@@ -413,6 +436,30 @@ impl Machine {
         }
     }
 
+    /// Whether the log or the tables lack space.
+    pub fn is_full(&self) -> bool {
+        self.shared.is_full()
+    }
+
+    /// Notes the error of the log's last write, which is tried again; `None` once a write has succeeded.
+    pub fn record_log_error(&self, error: Option<String>) {
+        self.shared.update(|progress| progress.log_error = error);
+    }
+
+    /// Why the last write to the device has failed, unless the device is only full or read-only.
+    pub fn write_error(&self) -> Option<String> {
+        if self.is_read_only() {
+            return None;
+        }
+        let progress = self.shared.progress();
+        progress.failed.or(progress.log_error).or(progress.tables_error)
+    }
+
+    /// What has ended the machine, if something has.
+    pub fn failure(&self) -> Option<String> {
+        self.shared.progress().failed
+    }
+
     /// Whether the device was found read-only. That lasts until the machine is opened again.
     pub fn is_read_only(&self) -> bool {
         self.shared.is_read_only()
@@ -456,6 +503,7 @@ impl Machine {
     /// Writes the whole state at one revision, see [`crate::Storage::snapshot`].
     pub async fn snapshot(&self, to: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<Revision, StorageError> {
         self.check_open()?;
+        self.shared.checkpoint_for_snapshot();
         let core = Arc::clone(&self.shared.core);
         if self.shared.config.background == Background::Inline {
             let mut pieces = Vec::new();
@@ -532,7 +580,7 @@ impl Machine {
             tables_written: self.shared.tables_disk.written(),
             fsyncs: self.shared.log_disk.syncs() + self.shared.tables_disk.syncs(),
             checkpoints: progress.checkpoints,
-            out_of_space: progress.log_full || progress.tables_full,
+            out_of_space: self.is_full(),
             watchers: self.shared.core.hub.watchers() as u64,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;
+use std::time::SystemTime;
 
 use parking_lot::Mutex;
 
@@ -10,10 +11,11 @@ use super::dir::DataDir;
 use super::error::OpenError;
 use super::keyfile::{self, Sealing};
 use super::shared::Shared;
-use super::{Machine, Opened, checkpointer};
+use super::{Machine, Opened, checkpointer, log_damage, restore};
 use crate::codec::Codec;
 use crate::disk::{Disk, unless_read_only};
 use crate::machine::{Core, State};
+use crate::snapshot::REVISION_LEAP;
 use crate::storage::StorageError;
 use crate::tables::{CorruptionHook, Tables};
 use crate::wal::{LogId, Wal};
@@ -24,6 +26,18 @@ pub(super) fn open(config: DurableConfig) -> Result<Opened, OpenError> {
         return Err(OpenError::Config { why });
     }
     let dir = DataDir::take(&config.dir, config.level)?;
+    open_in(dir, config)
+}
+
+/// Moves tables and log aside, and opens an empty machine in their place; blocks. A crash on the way leaves a directory whose
+/// tables are missing or empty.
+pub(super) fn open_empty(config: DurableConfig) -> Result<Opened, OpenError> {
+    let dir = DataDir::take(&config.dir, config.level)?;
+    dir.set_aside().map_err(|error| OpenError::io(dir.path(), error))?;
+    let path = dir.tables();
+    let disk = Disk::new(config.faults.clone());
+    Tables::create(&path, &disk, config.redb_cache_bytes)
+        .map_err(|error| OpenError::tables(&path, None, error))?;
     open_in(dir, config)
 }
 
@@ -41,6 +55,16 @@ pub(super) fn open_in(dir: DataDir, config: DurableConfig) -> Result<Opened, Ope
     let (wal, recovered) =
         Wal::open(&dir.wal(), config.segment_bytes, &disks.0, position.applied, position.order.installed)
             .map_err(|error| OpenError::wal(dir.kept_snapshot(), error))?;
+    log_damage::report_earlier(&dir);
+    let mut unused_revision = None;
+    if let Some(damage) = &recovered.damage {
+        log_damage::handle(&dir, &config, damage)?;
+        if damage.lost.is_some() {
+            // As after a restore, no client may meet a revision again that it has seen in a lost write.
+            let known = position.revision.max(position.reserved);
+            unused_revision = Some(known.max(restore::revision_floor(SystemTime::now())) + REVISION_LEAP);
+        }
+    }
     // A restart may lose more than the placeholders in the log show: a member that is alone does not
     // write these at once either. When it leads again it resets all volatile keys.
     let lost = position.applied.index.max(wal.state().last.index.min(1));
@@ -53,7 +77,8 @@ pub(super) fn open_in(dir: DataDir, config: DurableConfig) -> Result<Opened, Ope
     }
     let replayed = wal.state().last;
     let is_read_only = disks.0.met_read_only() || disks.1.met_read_only();
-    let machine = start(Shared::new(Arc::new(core), dir, config, disks, tables), replayed)?;
+    let mut machine = start(Shared::new(Arc::new(core), dir, config, disks, tables), replayed)?;
+    machine.unused_revision = unused_revision;
     if is_read_only {
         machine.shared.turn_read_only();
     }
@@ -104,7 +129,13 @@ fn start(shared: Shared, replayed: LogId) -> Result<Machine, OpenError> {
     let background = shared.config.background;
     let shared = Arc::new(shared);
     // The machine exists before its thread, so that a failure to start it ends everything.
-    let machine = Machine { shared: Arc::clone(&shared), thread: Mutex::default(), replayed };
+    let machine = Machine {
+        shared: Arc::clone(&shared),
+        thread: Mutex::default(),
+        replayed,
+        unused_revision: None,
+        unlogged: Mutex::default(),
+    };
     if background == Background::Threads {
         let (jobs, todo) = channel();
         let thread = std::thread::Builder::new()

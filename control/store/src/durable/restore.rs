@@ -196,7 +196,7 @@ fn lacks_room_for_log(config: &DurableConfig) -> std::io::Result<bool> {
 ///
 /// The snapshot's revision alone would give two restores the same revisions, and a node that resumes a watch from the
 /// first would miss changes of the second.
-fn revision_floor(now: SystemTime) -> u64 {
+pub(super) fn revision_floor(now: SystemTime) -> u64 {
     const EPOCH: Duration = Duration::from_secs(1_767_225_600);
     /// Clients in JavaScript keep integers exact up to twice this value, whatever a wrong clock shows.
     const MAX_FLOOR: u64 = 1 << 52;
@@ -226,6 +226,7 @@ fn replace(
         dir.clear_unfinished()?;
         dir.mark(Level::OLDEST).map_err(unusable)?;
     } else {
+        dir.forget_group().map_err(unusable)?;
         dir.set_aside().map_err(unusable)?;
     }
     std::fs::rename(dir.restored(), dir.tables()).map_err(unusable)?;

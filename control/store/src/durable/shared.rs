@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
@@ -19,9 +19,12 @@ use crate::storage::StorageError;
 use crate::tables::Tables;
 use crate::wal::LogId;
 use sampan_util::error::chain;
+use sampan_util::kept::is_media_error;
 
 /// How often a full device is tried again.
 const RETRY: Duration = Duration::from_secs(1);
+/// For how long a write that the medium refuses is tried again, before the store fails.
+pub const WRITE_RETRY_LIMIT: Duration = Duration::from_secs(30);
 /// At least so many records of history are swept by a checkpoint or a transaction of its own.
 const SWEEP: usize = 1_000;
 
@@ -78,6 +81,9 @@ pub(super) struct Progress {
     pub(super) tables_full: bool,
     /// The log's device is full.
     pub(super) log_full: bool,
+    /// The errors of the last writes to the log and to the tables, while these are tried again.
+    pub(super) log_error: Option<String>,
+    pub(super) tables_error: Option<String>,
     /// The store is closing: nothing waits any longer.
     pub(super) stopping: bool,
     /// What ended the store, if something did.
@@ -140,6 +146,11 @@ impl Shared {
 
     pub(super) fn is_read_only(&self) -> bool {
         self.read_only.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        let progress = self.progress.lock();
+        progress.log_full || progress.tables_full
     }
 
     pub(super) fn turn_read_only(&self) {
@@ -269,6 +280,14 @@ impl Shared {
         self.send_job(Job::Checkpoint);
     }
 
+    /// Begins a checkpoint because a snapshot is taken: if the log is lost, the tables are then no older than the snapshot.
+    pub(super) fn checkpoint_for_snapshot(&self) {
+        if self.config.background == Background::Threads && !self.is_read_only() && !self.is_full() {
+            let _writer = self.writer.lock();
+            self.freeze();
+        }
+    }
+
     /// Sends a job to the checkpoint thread, if there is one.
     pub(super) fn send_job(&self, job: Job) {
         if let Some(jobs) = &*self.jobs.lock() {
@@ -329,15 +348,20 @@ impl Shared {
         self.log_is_durable(applied)
     }
 
-    /// Repeats a step as long as the device is full; tries once where there is no thread that could
-    /// wait.
+    /// Repeats a step as long as the device is full, and for a while if its medium fails; tries once where there is no
+    /// thread that could wait.
     fn settle(&self, step: impl Fn() -> Result<(), StorageError>) -> Result<TablesDurability, StorageError> {
+        let mut failing_since = None;
         loop {
             if self.is_read_only() {
                 return Ok(TablesDurability::No);
             }
             match step() {
                 Ok(()) => {
+                    if failing_since.is_some() {
+                        tracing::info!("the store's tables can be written again");
+                        self.update(|progress| progress.tables_error = None);
+                    }
                     if self.progress.lock().tables_full {
                         tracing::info!("space is available again; the store's tables are up to date");
                         self.update(|progress| progress.tables_full = false);
@@ -354,6 +378,19 @@ impl Shared {
                     }
                 }
                 Err(StorageError::Io(error)) if self.failed_as_read_only(&error) => {}
+                Err(StorageError::Io(error)) if is_media_error(&error) => {
+                    let since = *failing_since.get_or_insert_with(Instant::now);
+                    if self.config.background == Background::Inline || since.elapsed() > WRITE_RETRY_LIMIT {
+                        return Err(error.into());
+                    }
+                    // The backend still has all blocks of the failed write, and writes each again.
+                    let why = format!("failed to write {}: {error}", self.dir.tables().display());
+                    tracing::warn!("{why}; retrying");
+                    self.update(|progress| progress.tables_error = Some(why));
+                    if self.pause(RETRY) {
+                        return Ok(TablesDurability::No);
+                    }
+                }
                 Err(error) => return Err(error),
             }
         }

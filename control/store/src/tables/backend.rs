@@ -4,8 +4,8 @@
 //! durable. redb alone would write most pages twice, unless its cache held a whole generation
 //! for ever.
 //!
-//! redb gives up on its file for good at the first write that fails, reads included. On a full
-//! or read-only device this backend therefore *parks* what cannot be written, reports success to redb,
+//! redb gives up on its file for good at the first write that fails, reads included. On a full,
+//! read-only or failing device this backend therefore *parks* what cannot be written, reports success to redb,
 //! and says so to the checkpointer ([`Backend::is_parked`]), which must not count the commit as
 //! durable before [`Backend::settle`] has brought the parked blocks to the device. Until then the
 //! file is what a crash in mid-commit would have left, which redb recovers from.
@@ -141,7 +141,7 @@ impl Backend {
         held.on_disk = on_disk;
         match written {
             Ok(()) => held.blocks.clear(),
-            Err(error) if is_no_space(&error) || is_read_only(&error) => held.why = HoldReason::Parked,
+            Err(error) if may_pass(&error) => held.why = HoldReason::Parked,
             Err(error) => return Err(error),
         }
         Ok(())
@@ -203,9 +203,10 @@ impl PendingWrites {
         if self.why != HoldReason::Staged || self.blocks.len() <= MAX_STAGED_BLOCKS {
             return Ok(());
         }
-        match self.write_body(file) {
+        // They are synced before they are dropped: after a failed sync, only writing them again is safe.
+        match self.write_body(file).and_then(|()| file.sync_data()) {
             Ok(()) => self.blocks.retain(|number, _| *number == 0),
-            Err(error) if is_no_space(&error) || is_read_only(&error) => self.why = HoldReason::Parked,
+            Err(error) if may_pass(&error) => self.why = HoldReason::Parked,
             Err(error) => return Err(error),
         }
         self.on_disk = file.len()?;
@@ -271,6 +272,11 @@ impl PendingWrites {
         }
         Ok(())
     }
+}
+
+/// Whether staged blocks that a write or a sync has refused are parked.
+fn may_pass(error: &io::Error) -> bool {
+    is_no_space(error) || is_read_only(error) || sampan_util::kept::is_media_error(error)
 }
 
 /// Reads what a file of length `len` has of a range; the rest is zeros.

@@ -17,6 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use sampan_util::kept::is_media_error;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Create, Disk, is_no_space};
@@ -110,7 +111,9 @@ impl Tables {
         cache: usize,
         alarm: CorruptionHook,
     ) -> Result<Self, TablesError> {
-        let file = disk.open_left(path).map_err(TablesError::Io)?;
+        // A sync that fails says nothing about the file's content, so its error must not pass for damage.
+        let file =
+            disk.open_left(path).map_err(|error| TablesError::Io(io::Error::new(error.kind(), error)))?;
         let len = file.len().map_err(TablesError::Io)?;
         if len == 0 {
             return Err(TablesError::Corrupt("the file is empty".into()));
@@ -118,6 +121,7 @@ impl Tables {
         if alarm.0.is_some() {
             verify_entries(&verify(path, disk, cache)?).map_err(|error| match error {
                 StorageError::Corrupt { what } => TablesError::Corrupt(what),
+                StorageError::Io(error) => TablesError::Io(error),
                 error => TablesError::Io(io::Error::other(error)),
             })?;
         } else if len <= VERIFY_BYTES {
@@ -137,8 +141,8 @@ impl Tables {
             tables.write_meta().map_err(|error| TablesError::Io(io::Error::other(error)))?;
         }
         match tables.settle() {
-            // What redb wrote while it opened stays parked until a checkpoint finds space.
-            Err(error) if is_no_space(&error) => {}
+            // What redb wrote while it opened stays parked until a checkpoint succeeds.
+            Err(error) if is_no_space(&error) || is_media_error(&error) => {}
             settled => settled.map_err(TablesError::Io)?,
         }
         Ok(tables)
@@ -415,6 +419,9 @@ fn open_failed(error: impl Into<redb::Error>) -> TablesError {
         }
         redb::Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             TablesError::Corrupt("the file is truncated".into())
+        }
+        redb::Error::Io(error) if is_media_error(&error) => {
+            TablesError::Corrupt(format!("the file cannot be read: {error}"))
         }
         redb::Error::Io(error) => TablesError::Io(error),
         error => TablesError::Corrupt(error.to_string()),

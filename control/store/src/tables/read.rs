@@ -2,18 +2,18 @@
 
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 
 use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::{IDX, REV, failed};
+use crate::durable::TablesHook;
 use crate::record::{Head, Pos, Record};
 use crate::span::Span;
 use crate::storage::StorageError;
 
-/// What is called when the tables are found damaged.
+/// What is called when the tables are found damaged or unreadable.
 #[derive(Clone, Default)]
-pub(crate) struct CorruptionHook(pub(crate) Option<Arc<dyn Fn() + Send + Sync>>);
+pub(crate) struct CorruptionHook(pub(crate) Option<TablesHook>);
 
 impl std::fmt::Debug for CorruptionHook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -27,8 +27,12 @@ impl CorruptionHook {
         let result = catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| {
             Err(StorageError::Corrupt { what: "the structure of the tables is damaged".into() })
         });
-        if let (Err(StorageError::Corrupt { .. }), Some(report)) = (&result, &self.0) {
-            report();
+        if let (Err(error), Some(report)) = (&result, &self.0) {
+            match error {
+                StorageError::Corrupt { .. } => report(error),
+                StorageError::Io(cause) if sampan_util::kept::is_media_error(cause) => report(error),
+                _ => {}
+            }
         }
         result
     }

@@ -159,7 +159,7 @@ fn damage_raises_the_alarm_when_it_is_read_and_is_then_found_in_a_file_of_any_si
 
     let raised = Arc::new(std::sync::OnceLock::new());
     let flag = Arc::clone(&raised);
-    let alarm = CorruptionHook(Some(Arc::new(move || {
+    let alarm = CorruptionHook(Some(Arc::new(move |_| {
         flag.get_or_init(|| true);
     })));
     let tables = tables.with_alarm(alarm.clone());

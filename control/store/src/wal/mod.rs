@@ -10,8 +10,11 @@
 //! It never runs on its own and knows nothing of what entries mean. With votes, truncation and
 //! commit marks in its stream it is a Raft log as well as the log of a single node.
 
+mod end;
 mod record;
 mod recover;
+mod replay;
+mod scan;
 mod segment;
 
 use std::collections::VecDeque;
@@ -21,8 +24,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::disk::Disk;
+use end::{End, EndFile};
 pub(crate) use record::FORMAT;
-use record::{Chain, FRAME, begin_frame, end_frame, seal_frames};
+use record::{Chain, FRAME, MARK_BYTES, begin_frame, end_frame, seal_frames};
 pub use record::{LogId, LogState, Record, Vote};
 use segment::{Segment, Segments};
 
@@ -60,6 +64,32 @@ pub enum WalError {
 pub struct Recovered {
     /// The entries that are left after the last purged one, in order.
     pub entries: Vec<(LogId, bytes::Bytes)>,
+    /// The damage that was found.
+    pub damage: Option<Damage>,
+}
+
+/// Damage to records that were durable.
+#[derive(Debug)]
+pub struct Damage {
+    /// The segment, or the log's directory.
+    pub path: PathBuf,
+    /// What is wrong with it.
+    pub why: String,
+    /// What it costs; `None` if the log and the tables together still have everything.
+    pub lost: Option<LostEntries>,
+    /// All segments that the log had.
+    pub segments: Vec<PathBuf>,
+}
+
+/// Entries that are no longer part of the log.
+#[derive(Debug)]
+pub struct LostEntries {
+    /// The last entry that is left.
+    pub after: LogId,
+    /// How many followed it, if that is known.
+    pub count: Option<u64>,
+    /// The contents of those that can still be read.
+    pub payloads: Vec<bytes::Bytes>,
 }
 
 /// A segment that is no longer written to, and the last entry in it or before it.
@@ -67,6 +97,8 @@ pub struct Recovered {
 struct Full {
     number: u64,
     last: LogId,
+    /// Whether a write to it has failed, or the log was found damaged while it had this segment.
+    is_damaged: bool,
 }
 
 /// See the module's description.
@@ -84,11 +116,12 @@ pub struct Wal {
     /// The record that the next append must begin with, so that its entries follow what is in the
     /// tables.
     jump: Option<LogId>,
+    end_file: EndFile,
 }
 
 impl Wal {
     /// Opens the log in `dir`, making it if there is none. `applied` is the last entry that the
-    /// tables hold. It must not lie beyond the log's end, unless it is `installed`, the last one
+    /// tables hold. The log is damaged if it ends before that, unless it is `installed`, the last one
     /// of a state that was put into the tables as a whole. What is found is durable.
     pub fn open(
         dir: &Path,
@@ -151,12 +184,18 @@ impl Wal {
             ));
         }
         match &self.current {
-            Some(segment) if segment.remaining_bytes() >= batch.bytes.len() => self.append_here(batch)?,
+            Some(segment) if segment.remaining_bytes() >= MARK_BYTES + batch.bytes.len() => {
+                self.append_here(batch)?
+            }
             _ => self.append_in_next_segment(batch)?,
         }
         self.state = state;
         self.unsure = false;
         self.jump = None;
+        if let Some(segment) = &self.current {
+            let end = End { segment: segment.number(), offset: segment.used(), state };
+            self.end_file.record(self.segments.dir(), end);
+        }
         Ok(())
     }
 
@@ -173,14 +212,24 @@ impl Wal {
     /// Frees the segments whose entries are all in the tables.
     pub fn recycle(&mut self, applied: LogId) {
         while self.full.front().is_some_and(|full| full.last.index <= applied.index) {
-            if let Some(full) = self.full.pop_front() {
+            let Some(full) = self.full.pop_front() else { return };
+            if !full.is_damaged {
                 self.segments.recycle(full.number);
+            } else if self.current.is_some() {
+                // Its blocks may be bad, and a link to it may be kept as evidence.
+                self.segments.remove(full.number);
+            } else {
+                // No other segment has the log's state yet.
+                return self.full.push_front(full);
             }
         }
     }
 
-    fn append_here(&mut self, mut batch: Batch) -> io::Result<()> {
+    fn append_here(&mut self, records: Batch) -> io::Result<()> {
         let Some(segment) = &mut self.current else { return Err(io::ErrorKind::NotFound.into()) };
+        let mut batch = Batch::default();
+        batch.push(&Record::mark(segment.number(), segment.used()))?;
+        batch.bytes.extend_from_slice(&records.bytes);
         let mut chain = self.chain;
         batch.seal(&mut chain)?;
         if let Err(error) = segment.append(&batch.bytes) {
@@ -189,6 +238,12 @@ impl Wal {
             self.unsure = true;
             if let Err(error) = segment.take_back() {
                 tracing::warn!(%error, "failed to erase a refused write from the log");
+            }
+            if sampan_util::kept::is_media_error(&error) {
+                // The same sectors may fail again, so the next write goes to another segment.
+                let (number, last) = (segment.number(), self.state.last);
+                self.full.push_back(Full { number, last, is_damaged: true });
+                self.current = None;
             }
             return Err(error);
         }
@@ -212,7 +267,7 @@ impl Wal {
             return Err(error);
         }
         if let Some(full) = self.current.replace(segment) {
-            self.full.push_back(Full { number: full.number(), last: self.state.last });
+            self.full.push_back(Full { number: full.number(), last: self.state.last, is_damaged: false });
         }
         self.chain = chain;
         Ok(())

@@ -63,6 +63,8 @@ pub enum Record {
     Committed(LogId),
     /// The log goes on after a restart or a refused write. The number is random: with it in the
     /// chain, frames that such an event left behind the end cannot become part of the log.
+    ///
+    /// With the number of [`Record::mark`], it marks the beginning of a write instead.
     Resumed {
         /// A random number.
         nonce: u64,
@@ -70,6 +72,13 @@ pub enum Record {
 }
 
 impl Record {
+    /// The record with which a write begins at this offset of a segment. It proves that all before it was durable, and
+    /// no earlier use of the file has left one with this number. Its frame always has [`MARK_BYTES`].
+    pub(crate) fn mark(segment: u64, offset: u64) -> Self {
+        let checksum = Chain::of_segment(segment).next([0; 4], &offset.to_le_bytes());
+        Self::Resumed { nonce: 1 << 63 | offset << 32 | u64::from(checksum.0) }
+    }
+
     /// At least what it takes, but for a little.
     pub(crate) fn size_hint(&self) -> usize {
         const SMALL: usize = 32;
@@ -118,6 +127,13 @@ impl LogState {
 pub(crate) const FORMAT: u16 = 1;
 /// Length and checksum before each payload.
 pub(crate) const FRAME: usize = 8;
+
+/// The size of the frame of a [`Record::mark`].
+pub(crate) const MARK_BYTES: usize = FRAME + 11;
+
+/// A wrong bit is corrected in frames up to this size. Other damage passes for one wrong bit in one of 8,000 frames of this
+/// size, and less often in smaller ones.
+const MAX_CORRECTED_BYTES: usize = 64 << 10;
 
 /// The running checksum of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,6 +196,67 @@ pub(crate) fn read_frame<'a>(bytes: &'a [u8], chain: &mut Chain) -> Option<(&'a 
     }
     *chain = next;
     Some((payload, rest))
+}
+
+/// The first mark of a segment from an offset on: where it begins, and the chain after it.
+pub(crate) fn find_mark(bytes: &[u8], segment: u64, from: usize) -> Option<(usize, Chain)> {
+    const PAYLOAD: u8 = (MARK_BYTES - FRAME) as u8;
+    memchr::memchr_iter(PAYLOAD, bytes.get(from..)?).find_map(|found| {
+        let offset = from + found;
+        let [PAYLOAD, 0, 0, 0, a, b, c, d, payload @ ..] = bytes.get(offset..offset + MARK_BYTES)? else {
+            return None;
+        };
+        let is_mark = postcard::from_bytes::<Record>(payload).ok()? == Record::mark(segment, offset as u64);
+        is_mark.then_some((offset, Chain(u32::from_le_bytes([*a, *b, *c, *d]))))
+    })
+}
+
+/// The payload of the frame at the beginning of `bytes` if exactly one of the frame's bits is wrong; the chain moves on.
+pub(crate) fn correct_frame(bytes: &[u8], chain: &mut Chain) -> Option<Vec<u8>> {
+    let (len, rest) = bytes.split_first_chunk::<4>()?;
+    let (crc, rest) = rest.split_first_chunk::<4>()?;
+    let (len, stored) = (u32::from_le_bytes(*len), Chain(u32::from_le_bytes(*crc)));
+    let payload_of = |len: u32| {
+        let size = usize::try_from(len).ok().filter(|size| (1..=MAX_CORRECTED_BYTES).contains(size))?;
+        rest.get(..size)
+    };
+    for bit in 0..u32::BITS {
+        let other_len = len ^ 1 << bit;
+        if let Some(payload) = payload_of(other_len)
+            && chain.next(other_len.to_le_bytes(), payload) == stored
+        {
+            *chain = stored;
+            return Some(payload.to_vec());
+        }
+    }
+    let mut payload = payload_of(len)?.to_vec();
+    let computed = chain.next(len.to_le_bytes(), &payload);
+    let difference = computed.0 ^ stored.0;
+    if difference.is_power_of_two() {
+        // The wrong bit is in the checksum itself.
+        *chain = computed;
+        return Some(payload);
+    }
+    flip_bit_of(difference, &mut payload)?;
+    *chain = stored;
+    Some(payload)
+}
+
+/// Flips the one bit that changes the payload's checksum by `difference`. A CRC is linear, so the change depends only on
+/// the bit's distance from the end.
+fn flip_bit_of(difference: u32, payload: &mut [u8]) -> Option<()> {
+    const POLYNOMIAL: u32 = 0xedb8_8320;
+    let mut change = 1;
+    for byte in payload.iter_mut().rev() {
+        for bit in (0..8).rev() {
+            change = if change & 1 == 1 { change >> 1 ^ POLYNOMIAL } else { change >> 1 };
+            if change == difference {
+                *byte ^= 1 << bit;
+                return Some(());
+            }
+        }
+    }
+    None
 }
 
 #[cfg(test)]

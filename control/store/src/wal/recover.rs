@@ -1,24 +1,17 @@
-//! Reading the log back: which records stand, where the stream ends, and what is damage.
+//! Reads the log back: [`scan`] finds the records of each segment, and [`Replay`] decides which of them stand.
 //!
-//! The end of the last segment may be torn: nothing after the last whole frame was ever
-//! acknowledged. Anywhere else a broken frame is damage: a segment's head says where the one
-//! before it ended, so nothing can go missing unnoticed.
+//! Damaged segments are never changed. The log goes on in a new one, whose head says where it ended, and they are deleted
+//! once the tables hold their entries.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-
-use super::record::{Chain, FORMAT, LogId, LogState, Record, read_frame};
-use super::segment::{Segment, Segments};
-use super::{Full, Recovered, Wal, WalError};
-
-/// What one segment says.
-struct Scan {
-    records: Vec<Record>,
-    used: u64,
-    chain: Chain,
-}
+use super::end::{End, EndFile};
+use super::record::{Chain, FORMAT, LogId, Record};
+use super::replay::{Replay, Replayed};
+use super::scan::{Evidence, Item, Scan, scan};
+use super::segment::Segments;
+use super::{Damage, Full, Recovered, Wal, WalError};
 
 pub(super) fn recover(
     segments: Segments,
@@ -27,153 +20,102 @@ pub(super) fn recover(
 ) -> Result<(Wal, Recovered), WalError> {
     let dir = segments.dir().to_owned();
     let numbers = segments.numbers().map_err(|source| WalError::Io { path: dir.clone(), source })?;
+    let end = End::read(&dir);
     let mut replay = Replay::new(applied);
     let mut full = VecDeque::new();
-    let mut current: Option<(Segment, Chain)> = None;
-    for number in &numbers {
-        let path = segments.path(*number);
-        let io = |source| WalError::Io { path: path.clone(), source };
-        let scan = scan(&segments.read(*number).map_err(io)?, *number, &path)?;
-        if let Some((before, _)) = current.take() {
-            full.push_back(Full { number: before.number(), last: replay.state.last });
+    // The last segment, if it has a head: its number, its length in use, and its chain.
+    let mut last_used = None;
+    let mut place: Option<(PathBuf, String)> = None;
+    for (number, scan) in scan_all(&segments, &numbers, end)? {
+        let path = segments.path(number);
+        if let Some(offset) = scan.corrected {
+            place.get_or_insert((path.clone(), format!("a bit is wrong in the record at byte {offset}")));
         }
-        if scan.records.is_empty() {
-            // Nothing in it became durable, or it is damaged: then the next one's head, which
-            // says where the log ended, does not fit.
-            full.push_back(Full { number: *number, last: replay.state.last });
-            continue;
+        for item in &scan.items {
+            match item {
+                Item::Record(record) => {
+                    replay.record(record).map_err(|disorder| corrupt(&path, &disorder.to_string()))?;
+                }
+                Item::Gap(offset) => {
+                    replay.gap();
+                    place = Some((path.clone(), format!("records from byte {offset} on are broken")));
+                }
+            }
         }
-        replay.segment(&scan.records).map_err(|gap| corrupt(path.clone(), &gap.to_string()))?;
-        current = Some((segments.resume(*number, scan.used).map_err(io)?, scan.chain));
+        if replay.had_gap && place.is_none() {
+            let before =
+                segments.path(full.back().map_or(number.saturating_sub(1), |full: &Full| full.number));
+            place = Some((before, "its last records, or a segment after it, are missing".to_owned()));
+        }
+        last_used = (!scan.items.is_empty()).then_some((number, scan.used, scan.chain));
+        full.push_back(Full { number, last: replay.state.last, is_damaged: false });
     }
-    let mut jump = None;
-    if replay.state.last.index < applied.index && applied == installed {
-        // The program ended after a whole state was installed and before the log was cut to it.
-        replay.state.apply(&Record::Purge(applied));
-        jump = Some(applied);
+    let mut last_number = numbers.last().copied().unwrap_or(0);
+    if let Some(end) = end.filter(|end| end.segment > last_number) {
+        replay.gap();
+        place = Some((segments.path(end.segment), "it is missing".to_owned()));
+        last_number = end.segment;
     }
-    if replay.state.last.index < applied.index {
-        let why = format!("ends at entry {}, but the tables hold entries up to {applied}", replay.state.last);
-        return Err(corrupt(dir, &why));
+
+    let Replayed { state, entries, jump, had_gap, lost } = replay.finish(end.map(|end| end.state), installed);
+    if had_gap {
+        place.get_or_insert((dir, format!("it ends before entry {applied}, which the tables hold")));
     }
-    let next_number = numbers.last().map_or(1, |last| last + 1);
-    let (current, chain) = match current {
-        Some((segment, chain)) => (Some(segment), chain),
-        None => (None, Chain::of_segment(0)),
-    };
-    let mut state = replay.state;
-    state.purged = state.purged.max(replay.begins_after);
-    let mut entries: Vec<_> = replay.entries.into();
-    entries.retain(|(id, _)| id.index > state.purged.index);
-    let recovered = Recovered { entries };
-    let wal = Wal { segments, current, full, next_number, chain, state, unsure: true, jump };
-    Ok((wal, recovered))
+    let damage = place.map(|(path, why)| {
+        let segments = numbers.iter().map(|number| segments.path(*number)).collect();
+        Damage { path, why, lost, segments }
+    });
+    let mut current = None;
+    let mut chain = Chain::of_segment(0);
+    if damage.is_some() {
+        full.iter_mut().for_each(|full| full.is_damaged = true);
+    } else if let Some((number, used, last_chain)) = last_used {
+        let resumed = segments.resume(number, used);
+        current = Some(resumed.map_err(|source| WalError::Io { path: segments.path(number), source })?);
+        chain = last_chain;
+        full.pop_back();
+    }
+    let next_number = last_number + 1;
+    let end_file = EndFile::default();
+    let wal = Wal { segments, current, full, next_number, chain, state, unsure: true, jump, end_file };
+    Ok((wal, Recovered { entries, damage }))
 }
 
-fn scan(bytes: &[u8], number: u64, path: &std::path::Path) -> Result<Scan, WalError> {
-    // A segment gets its name only when it has its full length. Its entries may have been acknowledged.
-    if bytes.is_empty() {
-        return Err(corrupt(path.to_owned(), "the file is empty"));
+/// Scans the segments from the last to the first, and returns them in their order.
+fn scan_all(segments: &Segments, numbers: &[u64], end: Option<End>) -> Result<Vec<(u64, Scan)>, WalError> {
+    let mut scans = Vec::new();
+    let mut is_closed = false;
+    for number in numbers.iter().rev().copied() {
+        let path = segments.path(number);
+        let bytes = segments.read(number).map_err(|source| WalError::Io { path: path.clone(), source })?;
+        let durable = end.filter(|end| end.segment == number).map_or(0, |end| end.offset);
+        let scanned = scan(&bytes, number, Evidence { durable, is_closed })
+            .map_err(|error| corrupt(&path, &format!("has a record that cannot be decoded: {error}")))?;
+        check_head(&scanned, number, &path)?;
+        is_closed |= matches!(scanned.items.first(), Some(Item::Record(_)));
+        scans.push((number, scanned));
     }
-    let mut chain = Chain::of_segment(number);
-    let mut records = Vec::new();
-    let mut rest = bytes;
-    while let Some((payload, after)) = read_frame(rest, &mut chain) {
-        let record: Record = postcard::from_bytes(payload).map_err(|error| {
-            corrupt(path.to_owned(), &format!("has a record that cannot be decoded: {error}"))
-        })?;
-        match (&record, records.is_empty()) {
-            (Record::Head { format, .. }, _) if *format > FORMAT => {
+    scans.reverse();
+    Ok(scans)
+}
+
+/// Checks that the first record, and no other, is the head of this segment.
+fn check_head(scan: &Scan, number: u64, path: &Path) -> Result<(), WalError> {
+    for (position, item) in scan.items.iter().enumerate() {
+        match (item, position) {
+            (Item::Record(Record::Head { format, .. }), _) if *format > FORMAT => {
                 return Err(WalError::NewerFormat { path: path.to_owned(), found: *format });
             }
-            (Record::Head { segment, .. }, true) if *segment == number => {}
-            (Record::Head { .. }, _) | (_, true) => {
-                return Err(corrupt(path.to_owned(), "has no header that matches its file name"));
+            (Item::Record(Record::Head { segment, .. }), 0) if *segment == number => {}
+            (Item::Record(Record::Head { .. }), _) | (Item::Record(_), 0) => {
+                return Err(corrupt(path, "has no header that matches its file name"));
             }
             _ => {}
         }
-        records.push(record);
-        rest = after;
     }
-    Ok(Scan { records, used: (bytes.len() - rest.len()) as u64, chain })
+    Ok(())
 }
 
-/// Entries that are missing from the log. The message follows a segment's path.
-#[derive(Debug, thiserror::Error)]
-enum LogGap {
-    #[error("follows entry {follows}, but the log before it ends at entry {ends}")]
-    BetweenSegments { follows: u64, ends: u64 },
-    #[error("begins after entry {begins_after}, but the tables hold entries only up to {applied}")]
-    AfterTables { begins_after: LogId, applied: LogId },
-    #[error("has entry {entry} after entry {previous}")]
-    WithinSegment { entry: LogId, previous: LogId },
-}
-
-/// The stream's state while it is read.
-struct Replay {
-    applied: LogId,
-    started: bool,
-    /// The entry before the first that is left.
-    begins_after: LogId,
-    state: LogState,
-    entries: VecDeque<(LogId, Bytes)>,
-}
-
-impl Replay {
-    fn new(applied: LogId) -> Self {
-        Self {
-            applied,
-            started: false,
-            begins_after: LogId::default(),
-            state: LogState::default(),
-            entries: VecDeque::new(),
-        }
-    }
-
-    fn segment(&mut self, records: &[Record]) -> Result<(), LogGap> {
-        for record in records {
-            match record {
-                Record::Head { state, .. } => self.head(state)?,
-                Record::Entry { id, payload } => self.entry(*id, payload)?,
-                Record::TruncateAfter(id) => self.truncate_after(*id),
-                Record::Vote(_) | Record::Purge(_) | Record::Committed(_) | Record::Resumed { .. } => {}
-            }
-            self.state.apply(record);
-        }
-        Ok(())
-    }
-
-    fn head(&mut self, state: &LogState) -> Result<(), LogGap> {
-        let ends = self.state.last.index;
-        if self.started && ends < state.last.index {
-            return Err(LogGap::BetweenSegments { follows: state.last.index, ends });
-        }
-        if !self.started && state.last.index > self.applied.index {
-            return Err(LogGap::AfterTables { begins_after: state.last, applied: self.applied });
-        }
-        if !self.started {
-            self.begins_after = state.last;
-        }
-        self.started = true;
-        self.truncate_after(state.last);
-        Ok(())
-    }
-
-    fn entry(&mut self, id: LogId, payload: &Bytes) -> Result<(), LogGap> {
-        if id.index != self.state.last.index + 1 {
-            return Err(LogGap::WithinSegment { entry: id, previous: self.state.last });
-        }
-        self.entries.push_back((id, payload.clone()));
-        Ok(())
-    }
-
-    fn truncate_after(&mut self, id: LogId) {
-        while self.entries.back().is_some_and(|(last, _)| last.index > id.index) {
-            self.entries.pop_back();
-        }
-    }
-}
-
-fn corrupt(path: PathBuf, why: &str) -> WalError {
-    WalError::Corrupt { path, why: why.to_owned() }
+fn corrupt(path: &Path, why: &str) -> WalError {
+    WalError::Corrupt { path: path.to_owned(), why: why.to_owned() }
 }

@@ -86,7 +86,7 @@ impl Segments {
         Ok(numbers)
     }
 
-    /// What a segment holds, durably from now on.
+    /// What a segment holds, durably from now on. Pages that the medium cannot return are zeros.
     pub(super) fn read(&self, number: u64) -> io::Result<Vec<u8>> {
         self.disk.open_left(&self.path(number))?.read_all()
     }
@@ -169,6 +169,14 @@ impl Segments {
             at += step;
         }
         file.sync_data()
+    }
+
+    /// Deletes a segment. A failure costs space, never data.
+    pub(super) fn remove(&self, number: u64) {
+        let path = self.path(number);
+        if let Err(error) = std::fs::remove_file(&path) {
+            tracing::warn!(%error, path = %path.display(), "failed to remove a log segment");
+        }
     }
 
     /// Keeps a segment for reuse, or deletes it. A failure costs space, never data.

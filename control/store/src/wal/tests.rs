@@ -1,5 +1,7 @@
 //! The log on a real directory: what it gives back after orderly and disorderly ends.
 
+mod damage;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,6 +28,7 @@ fn open(dir: &Path) -> (Wal, Vec<u64>) {
 
 fn open_from(dir: &Path, applied: u64) -> Result<(Wal, Vec<u64>), WalError> {
     let (wal, recovered) = Wal::open(dir, SEGMENT, &Disk::default(), id(applied), id(0))?;
+    assert!(recovered.damage.is_none(), "{:?}", recovered.damage);
     Ok((wal, recovered.entries.iter().map(|(id, _)| id.index).collect()))
 }
 
@@ -33,10 +36,16 @@ fn segments(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut paths: Vec<_> = std::fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension().unwrap() == extension)
+        .filter(|path| path.extension().is_some_and(|own| own == extension))
         .collect();
     paths.sort();
     paths
+}
+
+/// Leaves a segment as a power cut during its last write does: that write's end was never recorded.
+fn tear(path: &Path, content: &[u8]) {
+    std::fs::write(path, content).unwrap();
+    std::fs::write(path.with_file_name("end"), "").unwrap();
 }
 
 #[test]
@@ -87,8 +96,8 @@ fn what_a_torn_write_left_behind_never_becomes_part_of_the_log() {
     let path = segments(dir.path(), "wal").remove(0);
     let whole = std::fs::read(&path).unwrap();
     let mut torn = whole.clone();
-    torn[end + 20] ^= 0xff;
-    std::fs::write(&path, &torn).unwrap();
+    torn[end + 40] ^= 0xff;
+    tear(&path, &torn);
     // The client sends entry 2 again, to the byte; entry 3 must stay away.
     let (mut wal, entries) = open(dir.path());
     assert_eq!(entries, [1]);
@@ -157,7 +166,7 @@ fn a_torn_or_garbled_tail_loses_only_itself() {
     for at in [used - 1, used - 60, used - 108] {
         let mut torn = whole.clone();
         torn[at] ^= 0xff;
-        std::fs::write(&path, &torn).unwrap();
+        tear(&path, &torn);
         let (mut wal, entries) = open(dir.path());
         assert_eq!(entries, [1, 2], "flipped byte {at}");
         wal.append(&[entry(3, 5)]).unwrap();
@@ -168,45 +177,8 @@ fn a_torn_or_garbled_tail_loses_only_itself() {
     for (at, byte) in garbage.iter_mut().enumerate().skip(used) {
         *byte = (at * 31 + 7) as u8;
     }
-    std::fs::write(&path, &garbage).unwrap();
+    tear(&path, &garbage);
     assert_eq!(open(dir.path()).1, [1, 2, 3]);
-}
-
-#[test]
-fn damage_before_the_last_segment_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut wal, _) = open(dir.path());
-    for index in 1..=20 {
-        wal.append(&[entry(index, 700)]).unwrap();
-    }
-    drop(wal);
-    let path = segments(dir.path(), "wal").remove(1);
-    let mut bytes = std::fs::read(&path).unwrap();
-    bytes[2_000] ^= 1;
-    std::fs::write(&path, &bytes).unwrap();
-    assert!(matches!(open_from(dir.path(), 0), Err(WalError::Corrupt { .. })));
-    assert_eq!(bytes, std::fs::read(&path).unwrap(), "nothing changed");
-    bytes[4] ^= 1;
-    std::fs::write(&path, &bytes).unwrap();
-    assert!(matches!(open_from(dir.path(), 0), Err(WalError::Corrupt { .. })), "not even its head is whole");
-}
-
-#[test]
-fn a_missing_segment_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut wal, _) = open(dir.path());
-    for index in 1..=20 {
-        wal.append(&[entry(index, 700)]).unwrap();
-    }
-    drop(wal);
-    let first = segments(dir.path(), "wal").remove(0);
-    std::fs::remove_file(first).unwrap();
-    let refusal = open_from(dir.path(), 0).unwrap_err().to_string();
-    assert!(refusal.contains("begins after entry"), "{refusal}");
-    for path in segments(dir.path(), "wal") {
-        std::fs::remove_file(path).unwrap();
-    }
-    assert!(open_from(dir.path(), 7).is_err(), "a log that lost everything");
 }
 
 /// A disk that fails after so many bytes, or on demand.
