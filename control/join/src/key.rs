@@ -77,15 +77,22 @@ pub struct MachineKey {
 }
 
 impl MachineKey {
+    /// The key in `dir`, or its second copy; `None` if there is neither. Changes nothing.
+    pub(crate) fn load(dir: &Path) -> Result<Option<Self>, JoinError> {
+        let path = dir.join(KEY_FILE);
+        let pem = files::read_with_copy(&path, sampan_pki::is_intact_key)?;
+        pem.map(|pem| Self::from_pem(&pem, &path)).transpose()
+    }
+
     /// The key in `dir` (which exists), or a new one that is written there, 0600.
     pub fn load_or_create(dir: &Path) -> Result<Self, JoinError> {
-        let path = dir.join(KEY_FILE);
-        if let Some(pem) = files::read(&path)? {
-            return Self::from_pem(&pem, &path);
+        if let Some(key) = Self::load(dir)? {
+            return Ok(key);
         }
+        let path = dir.join(KEY_FILE);
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
             .map_err(|source| JoinError::Key { path: path.clone(), source })?;
-        files::write(&path, &key.serialize_pem())?;
+        files::write_with_copy(&path, &key.serialize_pem())?;
         Ok(Self { key })
     }
 
@@ -93,7 +100,7 @@ impl MachineKey {
     pub fn load_or_replace(dir: &Path) -> Result<Self, JoinError> {
         match Self::load_or_create(dir) {
             Err(JoinError::Key { path, .. }) => {
-                tracing::warn!(path = %path.display(), "this machine's key is damaged and is replaced");
+                sampan_util::kept::repaired(&path, "neither it nor a copy can be used");
                 files::rename(&path, &path.with_added_extension("damaged"))?;
                 Self::load_or_create(dir)
             }

@@ -15,7 +15,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::{CertifiedSite, PkiError};
 
 /// The beginning of the names of the CAs that this program creates.
-const OWN_PREFIX: &str = "sampan-";
+pub(crate) const OWN_PREFIX: &str = "sampan-";
 /// How long before its issue a requested certificate begins, as in Kubernetes.
 const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
 
@@ -192,7 +192,8 @@ impl Authority {
     pub(crate) fn signed(&self, identity: &Identity) -> bool {
         let Ok(key) = KeyPair::from_pem(&identity.key_pem) else { return false };
         fits(&identity.certificate_pem, &key).unwrap_or(false)
-            && is_issued_by(&identity.certificate_pem, &self.certificate_pem).unwrap_or(false)
+            && crate::is_intact_key(&identity.key_pem)
+            && crate::is_signed_by(&identity.certificate_pem, &self.certificate_pem)
     }
 }
 

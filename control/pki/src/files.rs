@@ -5,9 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use sampan_util::bounded;
 use sampan_util::file;
+use sampan_util::kept;
 
+use crate::authority::{Authority, is_issued_by};
 use crate::{Identity, PkiError};
 
 /// A place for named PEM texts.
@@ -37,18 +38,49 @@ impl PemStore {
         Self::Memory(Mutex::default())
     }
 
-    /// A text, if it is there.
+    /// A text, if it is there and the medium returns it.
     pub(crate) fn read(&self, name: &str) -> Result<Option<String>, PkiError> {
         match self {
             Self::Memory(texts) => Ok(texts.lock().get(name).cloned()),
             Self::Directory(dir) => {
                 let path = dir.join(name);
-                match bounded::read_small(&path) {
-                    Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-                    Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-                    Err(source) => Err(file_error(&path, source)),
-                }
+                let bytes = kept::read(&path).map_err(|source| file_error(&path, source))?;
+                Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
             }
+        }
+    }
+
+    /// A text that has a second copy; `None` if neither passes the check.
+    pub(crate) fn read_intact(
+        &self,
+        name: &str,
+        is_intact: fn(&str) -> bool,
+    ) -> Result<Option<String>, PkiError> {
+        let Self::Directory(dir) = self else { return self.read(name) };
+        let path = dir.join(name);
+        let check = |bytes: &[u8]| std::str::from_utf8(bytes).is_ok_and(is_intact);
+        let bytes = kept::read_with_copy(&path, &check).map_err(|source| file_error(&path, source))?;
+        Ok(bytes.filter(|bytes| check(bytes)).and_then(|bytes| String::from_utf8(bytes).ok()))
+    }
+
+    /// Makes a file and its second copy hold a text, as far as the disk allows.
+    pub(crate) fn keep_with_copy(&self, name: &str, text: &str) {
+        if let Self::Directory(dir) = self {
+            kept::keep_with_copy(&dir.join(name), text.as_bytes());
+        }
+    }
+
+    /// Writes a private text and its second copy.
+    pub(crate) fn write_with_copy(&self, name: &str, text: &str) -> Result<(), PkiError> {
+        self.write_private(name, text)?;
+        self.keep_with_copy(name, text);
+        Ok(())
+    }
+
+    /// Reports a file as damaged, and as made again.
+    pub(crate) fn report_repair(&self, name: &str, why: &str) {
+        if let Self::Directory(dir) = self {
+            kept::repaired(&dir.join(name), why);
         }
     }
 
@@ -104,9 +136,7 @@ impl PemStore {
         let Self::Directory(dir) = self else { return Ok(()) };
         let path = dir.join(name);
         match std::fs::rename(&path, path.with_added_extension("damaged")) {
-            Ok(()) => {
-                tracing::warn!(path = %path.display(), "a key or certificate cannot be used and is replaced")
-            }
+            Ok(()) => kept::repaired(&path, "neither it nor a copy can be used"),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(source) => return Err(file_error(&path, source)),
         }
@@ -120,6 +150,25 @@ impl PemStore {
         Ok(certificate.zip(key).map(|(certificate_pem, key_pem)| Identity { certificate_pem, key_pem }))
     }
 
+    /// A certificate with its key, if the authority has signed it. The caller issues another one otherwise.
+    pub(crate) fn read_signed(
+        &self,
+        name: &str,
+        authority: &Authority,
+    ) -> Result<Option<Identity>, PkiError> {
+        let Some(found) = self.read_identity(name)? else { return Ok(None) };
+        if authority.signed(&found) {
+            return Ok(Some(found));
+        }
+        if !crate::is_intact_key(&found.key_pem) {
+            self.report_repair(&format!("{name}.key"), "it is not a valid key");
+        } else if is_issued_by(&found.certificate_pem, authority.certificate_pem()).unwrap_or(true) {
+            // That of a former CA is outdated, and not damaged.
+            self.report_repair(&format!("{name}.crt"), "its signature or its key does not match");
+        }
+        Ok(None)
+    }
+
     /// Writes a certificate and its key. A crash between the two leaves a pair that does not fit,
     /// which the next start notices and replaces.
     pub(crate) fn write_identity(&self, name: &str, identity: &Identity) -> Result<(), PkiError> {
@@ -127,12 +176,13 @@ impl PemStore {
         self.write_private(&format!("{name}.crt"), &identity.certificate_pem)
     }
 
-    /// The same for a certificate that any start can issue again: a full or read-only disk is no error.
+    /// The same for a certificate that any start can issue again: a full, read-only or failing disk is no error.
     pub(crate) fn cache_identity(&self, name: &str, identity: &Identity) -> Result<(), PkiError> {
         use std::io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
         match self.write_identity(name, identity) {
             Err(PkiError::File { path, source })
-                if matches!(source.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem) =>
+                if matches!(source.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem)
+                    || kept::is_media_error(&source) =>
             {
                 tracing::warn!(path, error = %source, "a new certificate is kept in memory only");
                 Ok(())

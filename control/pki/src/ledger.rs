@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use sampan_util::kept;
 use tokio::sync::{Notify, watch};
 
 use crate::files::PemStore;
@@ -129,7 +130,7 @@ impl Ledger {
         let mut waiting = self.observed.lock().waiting.clone();
         let texts =
             self.store.names(ISSUED_PREFIX).into_iter().filter_map(|name| self.store.read(&name).ok()?);
-        let left = texts.filter_map(|text| serde_json::from_str::<ClientCertificate>(&text).ok());
+        let left = texts.filter_map(|text| kept::from_json::<ClientCertificate>(text.as_bytes()).ok());
         waiting.extend(left.map(|certificate| (certificate.name(), certificate)));
         waiting.into_values().collect()
     }
@@ -154,7 +155,7 @@ fn issued_file(certificate: &ClientCertificate) -> String {
 /// certificate is recorded at its first use.
 pub(crate) fn record_issued(store: &PemStore, pem: &str) -> Option<ClientCertificate> {
     let certificate = ClientCertificate::from_pem(pem).ok()??;
-    let text = serde_json::to_string(&certificate).ok()?;
+    let text = String::from_utf8(kept::to_json(&certificate).ok()?).ok()?;
     if let Err(error) = store.write_public(&issued_file(&certificate), &text) {
         tracing::warn!(error = sampan_util::error::chain(&error), "failed to note a new certificate");
     }
@@ -163,16 +164,16 @@ pub(crate) fn record_issued(store: &PemStore, pem: &str) -> Option<ClientCertifi
 
 pub(crate) fn read(store: &PemStore) -> Result<Option<RevocationList>, PkiError> {
     let Some(text) = store.read(REVOCATIONS_FILE)? else { return Ok(None) };
-    let entries: Vec<Revocation> = serde_json::from_str(&text).map_err(unusable)?;
+    let entries: Vec<Revocation> = kept::from_json(text.as_bytes()).map_err(unusable)?;
     Ok(Some(entries.into_iter().collect()))
 }
 
 fn write(store: &PemStore, list: &RevocationList) -> Result<(), PkiError> {
-    let text = serde_json::to_string(&Vec::from_iter(list.iter())).map_err(unusable)?;
-    store.write_private(REVOCATIONS_FILE, &text)
+    let json = kept::to_json(&Vec::from_iter(list.iter())).map_err(unusable)?;
+    store.write_private(REVOCATIONS_FILE, &String::from_utf8_lossy(&json))
 }
 
-fn unusable(error: serde_json::Error) -> PkiError {
+fn unusable(error: std::io::Error) -> PkiError {
     PkiError::Unusable { what: format!("{REVOCATIONS_FILE}: {error}") }
 }
 

@@ -154,6 +154,16 @@ impl Pki {
         self.admin.read().clone()
     }
 
+    /// Writes the administrator's certificate and key again if their files differ: commands on this machine read them.
+    pub fn repair_admin_files(&self) -> Result<(), PkiError> {
+        let _writer = self.writer.lock();
+        let admin = self.admin();
+        if self.store.read_signed("admin", &self.client_authority())?.is_none() {
+            self.store.write_identity("admin", &admin)?;
+        }
+        Ok(())
+    }
+
     /// A kubeconfig for the administrator.
     pub fn admin_kubeconfig(&self, server: &str) -> String {
         kubeconfig(server, &self.ca_pem(), ADMIN, &self.admin())

@@ -50,8 +50,7 @@ pub(crate) fn load_or_issue(
     names: &ServingNames,
     (now, life): (Timestamp, SignedDuration),
 ) -> Result<Identity, PkiError> {
-    if let Some(found) = store.read_identity(FILE)?
-        && authority.signed(&found)
+    if let Some(found) = store.read_signed(FILE, authority)?
         && !is_due(&found, names, (now, life))?
     {
         return Ok(found);

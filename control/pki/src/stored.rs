@@ -4,9 +4,11 @@ use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
 use rcgen::KeyPair;
+use sampan_util::kept;
 
 use crate::authority::{self, Authority};
 use crate::files::PemStore;
+use crate::intact::{is_intact_authority, is_intact_key};
 use crate::kubeconfig::kubeconfig;
 use crate::roots::{Authorities, Root};
 use crate::{ClientCertificate, Identity, PkiError, RevocationList, Subject, ledger};
@@ -37,15 +39,15 @@ pub fn shared_files(
 pub(crate) fn load_or_create_authorities(store: &PemStore, now: Timestamp) -> Result<Authorities, PkiError> {
     match read_changed_authorities(store) {
         Ok(Some(authorities)) => {
+            store.keep_with_copy(AUTHORITIES_FILE, &authorities_text(&authorities)?);
             if read_authority(store, SERVER_FILE)?.is_none() || read_authority(store, CLIENT_FILE)?.is_none()
             {
                 write_authorities(store, &authorities)?;
             }
             return Ok(authorities);
         }
-        Ok(None) => {}
-        Err(error @ PkiError::File { .. }) => return Err(error),
-        Err(_) => store.set_aside(AUTHORITIES_FILE)?,
+        Ok(None) => store.set_aside(AUTHORITIES_FILE)?,
+        Err(error) => return Err(error),
     }
     let (server, client) = (read_authority(store, SERVER_FILE)?, read_authority(store, CLIENT_FILE)?);
     let authorities = match (server, client) {
@@ -69,20 +71,42 @@ pub(crate) fn load_or_create_authorities(store: &PemStore, now: Timestamp) -> Re
 
 /// The authorities, if they were ever changed.
 fn read_changed_authorities(store: &PemStore) -> Result<Option<Authorities>, PkiError> {
-    let Some(text) = store.read(AUTHORITIES_FILE)? else { return Ok(None) };
-    let authorities: Authorities = serde_json::from_str(&text)
-        .map_err(|e| PkiError::Unusable { what: format!("{AUTHORITIES_FILE}: {e}") })?;
-    authorities.check()?;
-    Ok(Some(authorities))
+    let text = store.read_intact(AUTHORITIES_FILE, |text| parse_authorities(text).is_some())?;
+    Ok(text.as_deref().and_then(parse_authorities))
 }
 
-/// An authority's certificate and key, if they can be used. Otherwise both files are set aside.
+fn parse_authorities(text: &str) -> Option<Authorities> {
+    let authorities: Authorities = kept::from_json(text.as_bytes()).ok()?;
+    authorities.check().is_ok().then_some(authorities)
+}
+
+fn authorities_text(authorities: &Authorities) -> Result<String, PkiError> {
+    let json = kept::to_json(authorities)
+        .map_err(|error| PkiError::Unusable { what: format!("{AUTHORITIES_FILE}: {error}") })?;
+    Ok(String::from_utf8_lossy(&json).into_owned())
+}
+
+/// An authority's certificate and key, if they or their copies can be used. Changes nothing.
+fn read_intact_authority(store: &PemStore, name: &str) -> Result<Option<Identity>, PkiError> {
+    let certificate = store.read_intact(&format!("{name}.crt"), is_intact_authority)?;
+    let key = store.read_intact(&format!("{name}.key"), is_intact_key)?;
+    let found = certificate.zip(key).map(|(certificate_pem, key_pem)| Identity { certificate_pem, key_pem });
+    Ok(found.filter(|found| Authority::from_identity(name, found.clone()).is_ok()))
+}
+
+/// The same, and both files get their copies. If they cannot be used, both are set aside.
 fn read_authority(store: &PemStore, name: &str) -> Result<Option<Identity>, PkiError> {
-    let found =
-        store.read_identity(name)?.filter(|found| Authority::from_identity(name, found.clone()).is_ok());
-    if found.is_none() {
-        store.set_aside(&format!("{name}.crt"))?;
-        store.set_aside(&format!("{name}.key"))?;
+    let found = read_intact_authority(store, name)?;
+    let (certificate, key) = (format!("{name}.crt"), format!("{name}.key"));
+    match &found {
+        Some(found) => {
+            store.keep_with_copy(&certificate, &found.certificate_pem);
+            store.keep_with_copy(&key, &found.key_pem);
+        }
+        None => {
+            store.set_aside(&certificate)?;
+            store.set_aside(&key)?;
+        }
     }
     Ok(found)
 }
@@ -90,16 +114,13 @@ fn read_authority(store: &PemStore, name: &str) -> Result<Option<Identity>, PkiE
 /// All of them first, then those that sign in files of their own, which older versions read.
 pub(crate) fn write_authorities(store: &PemStore, authorities: &Authorities) -> Result<(), PkiError> {
     if authorities.generation > 0 || store.read(AUTHORITIES_FILE)?.is_some() {
-        let text = serde_json::to_string(authorities)
-            .map_err(|e| PkiError::Unusable { what: format!("{AUTHORITIES_FILE}: {e}") })?;
-        store.write_private(AUTHORITIES_FILE, &text)?;
+        store.write_with_copy(AUTHORITIES_FILE, &authorities_text(authorities)?)?;
     }
     for (file, root) in
         [(SERVER_FILE, authorities.signing_server()?), (CLIENT_FILE, authorities.signing_client()?)]
     {
-        let identity =
-            Identity { certificate_pem: root.certificate_pem.clone(), key_pem: root.key_pem.clone() };
-        store.write_identity(file, &identity)?;
+        store.write_with_copy(&format!("{file}.key"), &root.key_pem)?;
+        store.write_with_copy(&format!("{file}.crt"), &root.certificate_pem)?;
     }
     Ok(())
 }
@@ -111,7 +132,9 @@ pub fn stored_admin_kubeconfig(dir: &Path, server: &str) -> Result<String, PkiEr
     let store = PemStore::existing(dir);
     let ca = match read_changed_authorities(&store)? {
         Some(authorities) => authorities.server_pem(),
-        None => store.read("server-ca.crt")?.ok_or_else(|| missing("server-ca.crt"))?,
+        None => store
+            .read_intact("server-ca.crt", is_intact_authority)?
+            .ok_or_else(|| missing("server-ca.crt"))?,
     };
     let admin = store.read_identity("admin")?.ok_or_else(|| missing("admin.crt"))?;
     Ok(kubeconfig(server, &ca, ADMIN, &admin))
@@ -132,7 +155,7 @@ pub fn user_kubeconfig(
     let read = |file: &str| {
         let missing =
             || PkiError::Unusable { what: format!("{file}.key in {}: it is missing", dir.display()) };
-        store.read_identity(file)?.ok_or_else(missing)
+        read_intact_authority(&store, file)?.ok_or_else(missing)
     };
     let first = Authorities::from_identities(read(SERVER_FILE)?, read(CLIENT_FILE)?);
     let authorities = read_changed_authorities(&store)?.unwrap_or(first);
@@ -145,21 +168,20 @@ pub fn user_kubeconfig(
 
 /// Whether `dir` has a usable key for service account tokens. If not, [`crate::Pki::load_or_create`] creates one.
 pub fn has_token_key(dir: &Path) -> bool {
-    read_key(&PemStore::existing(dir), TOKEN_KEY_FILE).is_ok_and(|key| key.is_some())
-}
-
-fn read_key(store: &PemStore, file: &str) -> Result<Option<KeyPair>, PkiError> {
-    Ok(store.read(file)?.and_then(|pem| KeyPair::from_pem(&pem).ok()))
+    PemStore::existing(dir).read_intact(TOKEN_KEY_FILE, is_intact_key).is_ok_and(|key| key.is_some())
 }
 
 pub(crate) fn load_or_create_key(store: &PemStore, file: &str) -> Result<KeyPair, PkiError> {
-    if let Some(key) = read_key(store, file)? {
+    if let Some(pem) = store.read_intact(file, is_intact_key)?
+        && let Ok(key) = KeyPair::from_pem(&pem)
+    {
+        store.keep_with_copy(file, &pem);
         return Ok(key);
     }
     store.set_aside(file)?;
     let bad = |source| PkiError::Certificate { what: file.to_owned(), source };
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(bad)?;
-    store.write_private(file, &key.serialize_pem())?;
+    store.write_with_copy(file, &key.serialize_pem())?;
     Ok(key)
 }
 
@@ -174,8 +196,7 @@ pub(crate) fn load_or_issue_admin(
     revocations: &RevocationList,
     (now, life): (Timestamp, SignedDuration),
 ) -> Result<Identity, PkiError> {
-    if let Some(found) = store.read_identity("admin")?
-        && authority.signed(&found)
+    if let Some(found) = store.read_signed("admin", authority)?
         && !is_revoked(&found, revocations)
         && !authority::expires_soon(&found.certificate_pem, now, life)?
     {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use sampan_util::bounded;
+use sampan_util::kept;
 
 use crate::clock::{BUILT, Clock, PeerTime, PeerTimes, SKEW_TOLERANCE, Skew};
 use crate::error::TransportError;
@@ -156,16 +156,12 @@ impl Clock for FloorFile {
 }
 
 fn read(path: &Path) -> io::Result<Option<SystemTime>> {
-    let bytes = match bounded::read_small(path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let seconds = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim().parse::<u64>().ok());
+    let Some(bytes) = kept::read(path)? else { return Ok(None) };
+    let seconds = kept::from_json::<u64>(&bytes).ok();
     match seconds.filter(|seconds| *seconds <= LAST) {
         Some(seconds) => Ok(Some(UNIX_EPOCH + Duration::from_secs(seconds))),
         None => {
-            tracing::warn!(path = %path.display(), "the time floor is not a valid timestamp; resetting it");
+            kept::repaired(path, "it is not a valid timestamp");
             Ok(None)
         }
     }
@@ -173,7 +169,7 @@ fn read(path: &Path) -> io::Result<Option<SystemTime>> {
 
 fn write(path: &Path, floor: SystemTime) -> io::Result<()> {
     let seconds = floor.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    sampan_util::file::replace_private(path, format!("{seconds}\n").as_bytes())
+    kept::write_json(path, &seconds)
 }
 
 #[cfg(test)]

@@ -79,6 +79,11 @@ impl AdminClient {
         Self::new(server, &embedded(&cluster, "certificate-authority-data")?, &identity)
     }
 
+    /// Makes a request that only an authenticated client may make.
+    pub async fn ping(&self) -> Result<(), JoinError> {
+        self.https.json::<Value>(Method::GET, "/api", NO_BODY).await.map(drop)
+    }
+
     /// Makes a join token.
     pub async fn create_token(&self, wanted: &NewToken) -> Result<CreatedToken, JoinError> {
         self.https.json(Method::POST, "/sampan/v1/tokens", Some(wanted)).await

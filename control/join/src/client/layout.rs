@@ -9,13 +9,14 @@
 //! seal.keys              the store's keys, where a server joined one that seals values
 //! ```
 //!
-//! The key is the machine's identity. Any other one of these files may be lost: see [`Joined::is_complete`].
+//! The key is the machine's identity; it and `cluster.json` have second copies. Any other one of these files may be lost: see [`Joined::is_complete`].
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use jiff::SignedDuration;
 use sampan_pki::{CertificateLifetime, Identity, MachineRole, Pki, ServingNames};
+use sampan_util::kept;
 use serde::{Deserialize, Serialize};
 
 use super::trust::certificate_subject;
@@ -81,7 +82,7 @@ impl Joined {
 
     /// The file with the store's keys, if the machine is a server that joined others.
     pub fn sealing_keys(&self) -> Option<PathBuf> {
-        Some(self.dir.join(SEAL_FILE)).filter(|path| path.exists())
+        Some(self.dir.join(SEAL_FILE)).filter(|path| path.exists() || kept::copy_of(path).exists())
     }
 
     /// Takes over a server's answer, and writes it to disk.
@@ -109,6 +110,20 @@ impl Joined {
             files::write(&self.dir.join(SERVER_CA_FILE), &self.server_pem)?;
             files::write(&self.dir.join(CLIENT_CA_FILE), &self.client_pem)?;
         }
+        files::write_with_copy(&self.dir.join(CLUSTER_FILE), &self.cluster_text()?)
+    }
+
+    /// Restores the key and `cluster.json` from their second copies, or writes those. Only the machine's service calls this.
+    pub fn keep_copies(&self) {
+        kept::keep_with_copy(&self.dir.join(crate::KEY_FILE), self.key.pem().as_bytes());
+        // Without its file, the rest is only what the certificates say.
+        if let (Ok(Some((_, Source::ClusterFile))), Ok(text)) = (read_cluster(&self.dir), self.cluster_text())
+        {
+            kept::keep_with_copy(&self.dir.join(CLUSTER_FILE), text.as_bytes());
+        }
+    }
+
+    fn cluster_text(&self) -> Result<String, JoinError> {
         let cluster = Cluster {
             name: self.name.clone(),
             roles: self.roles.clone(),
@@ -120,10 +135,11 @@ impl Joined {
             servers: self.servers.clone(),
             settings: self.settings.clone(),
         };
-        let path = self.dir.join(CLUSTER_FILE);
-        let text = serde_json::to_string_pretty(&cluster)
-            .map_err(|error| JoinError::Damaged { path: path.clone(), what: error.to_string() })?;
-        files::write(&path, &text)
+        let json = serde_json::to_vec_pretty(&cluster).map_err(|error| JoinError::Damaged {
+            path: self.dir.join(CLUSTER_FILE),
+            what: error.to_string(),
+        })?;
+        Ok(String::from_utf8_lossy(&kept::with_checksum(&json)).into_owned())
     }
 }
 
@@ -155,9 +171,13 @@ enum Source {
 /// The content of `cluster.json`; if that is lost, the part of it that the certificates have.
 fn read_cluster(dir: &Path) -> Result<Option<(Cluster, Source)>, JoinError> {
     let path = dir.join(CLUSTER_FILE);
-    let damage = match files::read(&path)?.map(|text| serde_json::from_str(&text)) {
+    let text = files::read_with_copy(&path, |text| kept::from_json::<Cluster>(text.as_bytes()).is_ok())?;
+    let damage = match text.map(|text| kept::from_json(text.as_bytes())) {
         Some(Ok(cluster)) => return Ok(Some((cluster, Source::ClusterFile))),
-        Some(Err(error)) => Some(JoinError::Damaged { path, what: error.to_string() }),
+        Some(Err(error)) => {
+            kept::repaired(&path, &error);
+            Some(JoinError::Damaged { path, what: error.to_string() })
+        }
         None => None,
     };
     let (mut name, mut roles) = (None, Vec::new());
@@ -187,19 +207,28 @@ fn read_cluster(dir: &Path) -> Result<Option<(Cluster, Source)>, JoinError> {
 /// Errors: the key is missing or damaged, or no file has the machine's name.
 pub fn joined(dir: &Path) -> Result<Option<Joined>, JoinError> {
     let Some((cluster, source)) = read_cluster(dir)? else { return Ok(None) };
-    if files::read(&dir.join(crate::KEY_FILE))?.is_none() {
+    let Some(key) = MachineKey::load(dir)? else {
         return Err(JoinError::Damaged { path: dir.join(crate::KEY_FILE), what: "is missing".to_owned() });
-    }
-    let key = MachineKey::load_or_create(dir)?;
+    };
     let mut certificates = Vec::new();
     for role in &cluster.roles {
-        let pem = files::read(&dir.join(certificate_file(*role)))?.unwrap_or_default();
-        if fits(&pem, &role.user(&cluster.name), &key) {
+        let path = dir.join(certificate_file(*role));
+        let Some(pem) = files::read(&path)? else { continue };
+        if fits(&pem, &role.user(&cluster.name), &key) && sampan_pki::is_signed_by(&pem, &cluster.client_pem)
+        {
             certificates.push(RoleCertificate { role: *role, pem });
+        } else {
+            kept::repaired(&path, "its name, its key or its signature does not match");
         }
     }
-    let has =
-        |name: &str, pem: &str| files::read(&dir.join(name)).is_ok_and(|held| held.as_deref() == Some(pem));
+    let has = |name: &str, pem: &str| {
+        let path = dir.join(name);
+        let is_same = files::read(&path).is_ok_and(|held| held.as_deref() == Some(pem));
+        if !is_same {
+            kept::repaired(&path, format_args!("it differs from what {CLUSTER_FILE} says"));
+        }
+        is_same
+    };
     // A server's CA files belong to its `Pki`.
     let has_authorities = cluster.roles.contains(&MachineRole::Server)
         || has(SERVER_CA_FILE, &cluster.server_pem) && has(CLIENT_CA_FILE, &cluster.client_pem);
