@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sampan_images::{Digest, Library, durable};
-use sampan_util::bounded;
+use sampan_util::{bounded, kept};
 use serde_json::Value;
 
 use crate::contents::{LIST, SIGNATURE, Signed};
@@ -74,12 +74,14 @@ impl Store {
     /// The bundle with this digest, if the store has it.
     pub fn get(&self, digest: &Digest) -> Result<Option<Bundle>, BundleError> {
         let directory = self.directory.join(BUNDLES).join(digest.hex());
-        let list = match bounded::read_small(directory.join(LIST)) {
+        let path = directory.join(LIST);
+        let list = match bounded::read_small(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if kept::is_media_error(&error) => return Err(damaged(&path, LIST)),
             read => read?,
         };
         if Digest::of(&list) != *digest {
-            return Err(BundleError::Changed(LIST.to_owned()));
+            return Err(damaged(&path, LIST));
         }
         Ok(Some(Bundle { digest: *digest, contents: Contents::parse(&list)?, directory }))
     }
@@ -91,6 +93,12 @@ impl Store {
         let mut all: Vec<_> = digests.filter_map(|digest| self.get(&digest).ok().flatten()).collect();
         all.sort_by_cached_key(|one| (one.contents.name.clone(), one.contents.version.clone(), one.digest));
         Ok(all)
+    }
+
+    /// The directory with the files of all bundles, which are named by their digests.
+    #[must_use]
+    pub fn blobs(&self) -> PathBuf {
+        self.directory.join(BLOBS)
     }
 
     /// The place of the file with this digest, of whichever bundle. It may not exist.
@@ -286,6 +294,12 @@ fn discard(bundle: &Path) -> io::Result<()> {
     durable::remove(bundle)
 }
 
+/// Reports a stored file that has changed, and returns the error; `name` is its path in the bundle.
+fn damaged(file: &Path, name: &str) -> BundleError {
+    kept::lost(file, "it does not match its digest");
+    BundleError::Changed(name.to_owned())
+}
+
 fn is_intact(file: &Path, entry: &Entry) -> bool {
     let found = File::open(file).and_then(|mut file| Digest::of_reader(&mut file));
     found.is_ok_and(|found| found == (entry.digest, entry.size))
@@ -308,7 +322,7 @@ impl Bundle {
     /// Checks that the disk has not changed any of its files.
     pub fn verify(&self) -> Result<(), BundleError> {
         match self.contents.files.iter().find(|(path, entry)| !is_intact(&self.path(path), entry)) {
-            Some((path, _)) => Err(BundleError::Changed(path.clone())),
+            Some((path, _)) => Err(damaged(&self.path(path), path)),
             None => Ok(()),
         }
     }
@@ -335,7 +349,7 @@ impl Bundle {
     pub fn render(&self, variables: Option<&Variables>) -> Result<Rendered, BundleError> {
         let bytes = bounded::read_file(self.path(MANIFESTS), crate::MAX_MANIFESTS)?;
         if self.contents.files.get(MANIFESTS).is_none_or(|entry| entry.digest != Digest::of(&bytes)) {
-            return Err(BundleError::Changed(MANIFESTS.to_owned()));
+            return Err(damaged(&self.path(MANIFESTS), MANIFESTS));
         }
         let mut list: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let Some(Value::Array(objects)) = list.get_mut("items").map(Value::take) else {

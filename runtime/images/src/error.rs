@@ -12,6 +12,9 @@ use crate::Unrunnable;
 /// Why an operation on the library failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LibraryError {
+    /// A stored file has changed. The message names it, and the cure.
+    #[error("{0}")]
+    Damaged(String),
     /// The name is invalid.
     #[error("couldn't parse image name {name:?}: {source}")]
     Name {

@@ -82,13 +82,6 @@ pub(crate) struct Component {
     pub config: ImageConfig,
 }
 
-impl Program {
-    /// The archives with the files of its components.
-    pub(crate) fn archives(&self) -> impl Iterator<Item = Digest> {
-        std::iter::once(&self.first).chain(&self.others).filter_map(|component| component.files)
-    }
-}
-
 /// The index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Index<T = Program> {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
+use sampan_util::kept;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -64,10 +65,15 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
         {
             return Ok(index.clone());
         }
-        let bytes =
-            sampan_util::bounded::read_file(path, MAX_SIZE).map_err(LibraryError::io("reading", path))?;
         let damaged = |why: String| LibraryError::Index { path: path.clone(), why };
-        let index: Index<T> = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
+        let parse = |path: &Path| -> Result<io::Result<Index<T>>, LibraryError> {
+            Ok(kept::from_json(&read_if_present(path)?.unwrap_or_default()))
+        };
+        // On a read-only disk the index cannot be restored, and its copy must do.
+        let index = match parse(path)? {
+            Ok(index) => index,
+            Err(error) => parse(&self.copy)?.map_err(|_| damaged(error.to_string()))?,
+        };
         if index.version != VERSION {
             return Err(damaged(format!("unsupported format version {}", index.version)));
         }
@@ -80,7 +86,7 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
     pub(super) fn write(&self, index: &Index<T>) -> Result<(), LibraryError> {
         let bytes = serde_json::to_vec_pretty(index)
             .map_err(|error| LibraryError::io("writing", &self.path)(error.into()))?;
-        self.write_both(&bytes)
+        self.write_both(&kept::with_checksum(&bytes))
     }
 
     fn write_both(&self, bytes: &[u8]) -> Result<(), LibraryError> {
@@ -92,27 +98,32 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
     /// Makes the index and its copy the same. If neither is intact, the index becomes empty. `tmp` is as for
     /// [`Self::lock`].
     pub(super) fn repair(&self, tmp: &Path) -> Result<(), LibraryError> {
-        if read_if_present(&self.path)? == read_if_present(&self.copy)? && self.read().is_ok() {
+        let bytes = read_if_present(&self.path)?;
+        let has_checksum = bytes.as_deref().is_none_or(kept::has_checksum);
+        if has_checksum && bytes == read_if_present(&self.copy)? && self.read().is_ok() {
             return Ok(());
         }
         let _lock = self.lock(tmp)?;
         // An index of a newer version counts as intact.
         let is_intact = |bytes: &Vec<u8>| {
-            serde_json::from_slice::<Index<T>>(bytes).is_ok()
-                || serde_json::from_slice::<Versioned>(bytes).is_ok_and(|index| index.version > VERSION)
+            kept::from_json::<Index<T>>(bytes).is_ok()
+                || kept::from_json::<Versioned>(bytes).is_ok_and(|index| index.version > VERSION)
         };
         if let Some(bytes) = read_if_present(&self.path)?.filter(is_intact) {
-            return self.write_both(&bytes);
+            // Earlier versions wrote no checksum.
+            let content = kept::verified(&bytes).unwrap_or(&bytes);
+            return self.write_both(&kept::with_checksum(content.trim_ascii_end()));
         }
-        let path = self.path.display();
         match read_if_present(&self.copy)?.filter(is_intact) {
             Some(bytes) => {
-                tracing::warn!(%path, "the list of images is missing or damaged, and is restored from its copy");
+                kept::repaired(&self.path, "it is missing, or does not pass its check");
                 self.write_both(&bytes)
             }
             None => {
-                tracing::error!(%path, "the list of images is lost; imported images must be imported again");
-                self.write(&Index::default())
+                self.write(&Index::default())?;
+                // The finding stands until the next image is stored.
+                kept::lost(&self.path, "neither it nor its copy can be used");
+                Ok(())
             }
         }
     }
@@ -134,9 +145,11 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
     }
 }
 
+/// A file that the medium cannot return counts as empty.
 fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, LibraryError> {
     match sampan_util::bounded::read_file(path, MAX_SIZE) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if kept::is_media_error(&error) => Ok(Some(Vec::new())),
         read => read.map(Some).map_err(LibraryError::io("reading", path)),
     }
 }

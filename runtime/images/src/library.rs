@@ -15,6 +15,7 @@
 //! never in between. After a power failure the index names only complete blobs;
 //! blobs that it does not name are removed with the next change. Everything here blocks.
 
+mod check;
 mod exchange;
 
 use std::collections::{BTreeSet, HashSet};
@@ -86,6 +87,10 @@ pub struct Library {
     blobs: PathBuf,
     tmp: PathBuf,
     list: IndexFile<Program>,
+    /// The blobs that this process has found intact.
+    checked: parking_lot::Mutex<HashSet<Digest>>,
+    /// See [`Library::set_spare_blobs`].
+    spare_blobs: std::sync::OnceLock<PathBuf>,
 }
 
 impl Library {
@@ -98,7 +103,14 @@ impl Library {
         for path in [directory, &blobs, &tmp] {
             durable::private_directory(path).map_err(LibraryError::io("opening", path))?;
         }
-        Ok(Self { list: IndexFile::new(directory), directory: directory.to_owned(), blobs, tmp })
+        Ok(Self {
+            list: IndexFile::new(directory),
+            directory: directory.to_owned(),
+            blobs,
+            tmp,
+            checked: parking_lot::Mutex::default(),
+            spare_blobs: std::sync::OnceLock::new(),
+        })
     }
 
     /// The directory with all of the library's files.
@@ -234,18 +246,10 @@ impl Library {
         Ok(())
     }
 
-    /// Restores a damaged index, upgrades the entries of earlier versions, and removes pulled images with a missing or
-    /// truncated archive of files, so that they are pulled again. A damaged module is noticed when it is compiled.
+    /// Restores a damaged index, and upgrades the entries of earlier versions.
     pub fn repair(&self) -> Result<(), LibraryError> {
         self.list.repair(&self.tmp)?;
-        let size = |blob: &Digest| fs::metadata(self.blobs.join(blob.hex())).map_or(0, |file| file.len());
-        for image in self.index()?.images.iter().filter(|image| image.origin == Origin::Pulled) {
-            let is_short = image.content.blobs.iter().map(size).sum::<u64>() < image.size;
-            if is_short && image.content.archives().any(|files| !self.has(&files)) {
-                tracing::warn!(names = ?image.names, "the files of an image are damaged; it is pulled again");
-                self.remove(&image.id.to_string())?;
-            }
-        }
+
         if self.index()?.images.iter().all(|record| matches!(self.upgrade_of(record), Upgrade::None)) {
             return Ok(());
         }
@@ -414,6 +418,11 @@ impl Destination for Library {
         match find(&*self.index()?) {
             None => return Ok(None),
             Some(record) if matches!(self.upgrade_of(&record), Upgrade::Replace) => return Ok(None),
+            Some(record)
+                if !record.content.blobs.iter().all(|blob| self.is_usable(&self.blob_path(blob))) =>
+            {
+                return Ok(None);
+            }
             Some(record) if record.names.contains(&reference.to_string()) => {
                 return Ok(Some(self.stored_image(&record)));
             }

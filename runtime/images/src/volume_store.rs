@@ -1,5 +1,5 @@
-//! The images for volumes, as the kubelet uses them. They are pulled with the same client as other images, but need
-//! no preparation after that.
+//! The images for volumes, as the kubelet uses them. They are pulled with the same client as other images, and their
+//! preparation is only a check of their files.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use super::puller::{PullKey, blocking};
 use super::{Cluster, Digest, ImageKind, LibraryError, Reference, Registry, VolumeLibrary};
 use crate::cluster::{self, Pulled};
 use crate::single_flight::{SingleFlight, Stage};
+use crate::volumes::FileState;
 
 /// The images for volumes. One per node.
 pub struct VolumeStore {
@@ -51,7 +52,11 @@ impl VolumeStore {
 impl ImageService for VolumeStore {
     async fn status(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
         let wanted = reference.to_owned();
-        let found = self.on_disk(move |library| library.find(&wanted)).await;
+        let find = move |library: &VolumeLibrary| match library.find(&wanted)? {
+            Some(image) if library.check(&image.id)? == FileState::Intact => Ok(Some(image)),
+            _ => Ok(None),
+        };
+        let found = self.on_disk(find).await;
         found.map_err(|error| error.for_kubelet(reference))
     }
 
@@ -94,8 +99,11 @@ impl ImageService for VolumeStore {
         self.pulls.join(key, begin).await
     }
 
-    async fn prepare(&self, _id: &str) -> Result<(), ImageError> {
-        Ok(())
+    async fn prepare(&self, id: &str) -> Result<(), ImageError> {
+        match self.status(id).await? {
+            Some(_) => Ok(()),
+            None => Err(ImageError::Store(format!("the files of image {id} are missing or damaged"))),
+        }
     }
 
     fn progress(&self, image: &str) -> Option<Progress> {

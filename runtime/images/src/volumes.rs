@@ -3,6 +3,7 @@
 //! ```text
 //! <images>/volumes/index.json    names and IDs
 //! <images>/volumes/<hex>/…       an image's files, as its volumes show them
+//! <images>/volumes/<hex>.json    the digest of these files
 //! <images>/volumes/tmp/…         what is being unpacked
 //! <images>/volumes/lock          held while anything is changed
 //! ```
@@ -11,7 +12,10 @@
 //! one of its names, so that the image stays when its tag refers to a newer one. The kubelet decides whether an image
 //! is still in use. Everything here blocks.
 
+mod check;
 mod exchange;
+
+pub(crate) use check::FileState;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,6 +46,8 @@ pub struct VolumeLibrary {
     images: Arc<Library>,
     directory: PathBuf,
     list: IndexFile<Files>,
+    /// The images whose files this process has found intact.
+    checked: parking_lot::Mutex<std::collections::HashSet<Digest>>,
 }
 
 impl VolumeLibrary {
@@ -52,7 +58,12 @@ impl VolumeLibrary {
     pub fn open(images: Arc<Library>) -> Result<Self, LibraryError> {
         let directory = images.directory().join("volumes");
         durable::private_directory(&directory).map_err(LibraryError::io("opening", &directory))?;
-        Ok(Self { images, list: IndexFile::new(&directory), directory })
+        Ok(Self {
+            images,
+            list: IndexFile::new(&directory),
+            directory,
+            checked: parking_lot::Mutex::default(),
+        })
     }
 
     /// The image for a reference: a name, a name with a digest, or an ID.
@@ -128,21 +139,14 @@ impl VolumeLibrary {
             return Err(ImportError::broken(format!("the image does not match digest {digest}")).of(file));
         }
         let place = self.directory.join(unpacked.id.hex());
-        if !place.exists() {
-            self.put_in_place(&unpacked.root, &place).map_err(LibraryError::io("writing", &place))?;
+        if self.needs_files(&unpacked.root, &unpacked.id) {
+            self.put_in_place(&unpacked.root, &unpacked.id).map_err(LibraryError::io("writing", &place))?;
         }
         let (id, digests, size) = (unpacked.id, unpacked.digests, unpacked.size);
         let names = std::collections::BTreeSet::new();
         let imported_at = origin.timestamp();
         let record = Record { id, names, digests, origin, imported_at, size, content: Files {} };
         self.add_to_index(reference, record)
-    }
-
-    /// Moves a directory to its final path, after all its files have been written to the disk.
-    fn put_in_place(&self, from: &Path, to: &Path) -> std::io::Result<()> {
-        crate::system::sync_tree(from)?;
-        std::fs::rename(from, to)?;
-        durable::sync_directory(&self.directory)
     }
 
     /// Adds an image to the index under a name, and also under its digest in the same repository, so that the image
@@ -161,7 +165,7 @@ impl VolumeLibrary {
     fn write(&self, index: &Index<Files>) -> Result<(), LibraryError> {
         self.list.write(index)?;
         for name in durable::names(&self.directory).map_err(LibraryError::io("reading", &self.directory))? {
-            let id = name.to_str().and_then(Digest::from_hex);
+            let id = name.to_str().and_then(|name| Digest::from_hex(name.trim_end_matches(".json")));
             if id.is_some_and(|id| index.find_by_id(&id).is_none()) {
                 let path = self.directory.join(&name);
                 durable::remove(&path).map_err(LibraryError::io("removing", &path))?;
@@ -179,6 +183,9 @@ impl Destination for VolumeLibrary {
             index.images.iter().find(|record| record.digests.contains(digest)).cloned()
         };
         let Some(record) = find(&*self.list.read()?) else { return Ok(None) };
+        if !self.is_intact(&record.id)? {
+            return Ok(None);
+        }
         if record.names.contains(&image.to_string()) {
             return Ok(Some(record.info(HANDLER)));
         }

@@ -12,8 +12,8 @@ use sampan_cri::{
     ContainerConfig, ContainerExit, ContainerId, ContainerState, ContainerStatus, PodRef, SandboxConfig,
     SandboxId, SandboxStatus,
 };
-use sampan_util::bounded;
 use sampan_util::file::{AtomicFile, Durability, Mode};
+use sampan_util::kept;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -322,7 +322,7 @@ fn container_path(id: &ContainerId) -> PathBuf {
 fn save<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
     let partial = AtomicFile::create_at(path.with_extension("tmp"), path, Mode::DEFAULT)?;
     // A sync would delay each start and end of a container and wear flash, and `load` drops a damaged record.
-    partial.commit_with(&serde_json::to_vec(record)?, Durability::Unsynced)
+    partial.commit_with(&kept::to_json(record)?, Durability::Unsynced)
 }
 
 fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
@@ -337,12 +337,9 @@ fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
         if !path.is_file() {
             continue;
         }
-        match serde_json::from_slice(&bounded::read_small(&path)?) {
-            Ok(record) => records.push(record),
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "removing an unreadable sandbox or container record");
-                let _ = fs::remove_file(&path);
-            }
+        match kept::read_json(&path) {
+            Some(record) => records.push(record),
+            None => drop(fs::remove_file(&path)),
         }
     }
     Ok(records)

@@ -24,7 +24,14 @@ impl Library {
     }
 
     pub(crate) fn describe(&self, name: &Reference) -> Result<Option<ImageDescription>, LibraryError> {
-        Ok(ImageDescription::find(&*self.index()?, name))
+        let image = ImageDescription::find(&*self.index()?, name);
+        // A server may only send an import to nodes, and never run it. The nodes refuse a damaged blob themselves.
+        if let Some(import) = image.as_ref().filter(|image| image.is_import)
+            && let Some(stored) = self.find_by_id(&import.id)?
+        {
+            drop(self.check(&stored));
+        }
+        Ok(image)
     }
 
     pub(crate) fn missing_parts(

@@ -18,9 +18,11 @@ impl VolumeLibrary {
     /// # Errors
     /// Those of the file system.
     pub fn write_archive(&self, id: &Digest, output: &Path) -> io::Result<()> {
-        let mut archive = Builder::new(BufWriter::new(File::create(output)?));
-        append(&mut archive, &self.directory.join(id.hex()), Path::new(""))?;
-        archive.into_inner()?.flush()
+        // The receiver cannot tell damaged files from the right ones.
+        if self.check(&id.to_string()).map_err(io::Error::other)? != super::FileState::Intact {
+            return Err(io::Error::other(format!("the files of image {id} are damaged")));
+        }
+        write_tree(&self.directory.join(id.hex()), BufWriter::new(File::create(output)?))?.flush()
     }
 
     pub(crate) fn describe(&self, name: &Reference) -> Result<Option<ImageDescription>, LibraryError> {
@@ -34,7 +36,7 @@ impl VolumeLibrary {
         staging: &Path,
     ) -> Result<Vec<MissingPart>, LibraryError> {
         let index = self.list.read()?;
-        if index.find_by_id(&image.id).is_some() && self.directory.join(image.id.hex()).is_dir() {
+        if index.find_by_id(&image.id).is_some() && self.is_intact(&image.id)? {
             return Ok(Vec::new());
         }
         let stored_at = |record: &&Record<Files>| {
@@ -58,9 +60,9 @@ impl VolumeLibrary {
     ) -> Result<(), LibraryError> {
         let (tmp, place) = (self.tmp(), self.directory.join(image.id.hex()));
         let _lock = self.list.lock(&tmp)?;
-        if !place.exists() {
+        if !self.is_intact(&image.id)? {
             let root = tmp.join("files");
-            let stored = unpack(archive, &root).and_then(|()| self.put_in_place(&root, &place));
+            let stored = unpack(archive, &root).and_then(|()| self.put_in_place(&root, &image.id));
             // After a failure this frees the space at once. The next change would do so too.
             let _ = durable::remove(&root);
             stored.map_err(LibraryError::io("writing", &place))?;
@@ -72,8 +74,15 @@ impl VolumeLibrary {
     }
 }
 
+/// Writes the archive of a directory.
+pub(super) fn write_tree<W: io::Write>(root: &Path, output: W) -> io::Result<W> {
+    let mut archive = Builder::new(output);
+    append(&mut archive, root, Path::new(""))?;
+    archive.into_inner()
+}
+
 /// Appends the content of a directory below `root`, in the order of the names and without times or owners.
-fn append(archive: &mut Builder<BufWriter<File>>, root: &Path, directory: &Path) -> io::Result<()> {
+fn append(archive: &mut Builder<impl io::Write>, root: &Path, directory: &Path) -> io::Result<()> {
     let entries = fs::read_dir(root.join(directory))?.map(|entry| entry.map(|entry| entry.file_name()));
     let mut names = entries.collect::<io::Result<Vec<_>>>()?;
     names.sort();

@@ -4,8 +4,6 @@
 //! They are directories of a tmpfs that others use, too, or have a tmpfs each. They are only walked when the usage of these
 //! file systems has changed. Deleted files count until they are closed.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -93,16 +91,10 @@ impl Drop for MemoryFiles {
 }
 
 /// The memory of all files in these directories. Symbolic links are not followed.
-fn size(mut directories: Vec<PathBuf>) -> u64 {
+fn size(directories: Vec<PathBuf>) -> u64 {
     let mut bytes = 0;
-    while let Some(directory) = directories.pop() {
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            let Ok(file) = entry.metadata() else { continue };
-            bytes += INODE_BYTES + file.blocks() * 512;
-            if file.is_dir() {
-                directories.push(entry.path());
-            }
-        }
+    for directory in directories {
+        sampan_util::tree::walk(&directory, &mut |entry| bytes += INODE_BYTES + entry.allocated);
     }
     bytes
 }

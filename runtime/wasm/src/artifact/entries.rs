@@ -18,7 +18,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, Seek as _};
 use std::path::{Path, PathBuf};
 
-use sampan_util::bounded;
+use sampan_util::{bounded, kept};
 use tempfile::TempDir;
 use wasmtime::Engine;
 
@@ -98,12 +98,23 @@ impl CacheEntries {
     /// Those of the file system.
     pub(super) fn find(&self, module: &Digest) -> io::Result<Option<VerifiedCode>> {
         let entry = self.directory.join(module.hex());
+        match self.open_verified(&entry, module) {
+            Err(error) if kept::is_media_error(&error) => {
+                kept::repaired(&entry, error);
+                durable::remove(&entry)?;
+                Ok(None)
+            }
+            found => found,
+        }
+    }
+
+    fn open_verified(&self, entry: &Path, module: &Digest) -> io::Result<Option<VerifiedCode>> {
         let mut code = match File::open(entry.join(CODE)) {
             // If this is a copy, the copy is verified.
             Ok(code) => system::loadable(code)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // An incomplete entry would be in the way of a complete one.
-                durable::remove(&entry)?;
+                durable::remove(entry)?;
                 return Ok(None);
             }
             Err(error) => return Err(error),
@@ -113,8 +124,8 @@ impl CacheEntries {
             _ => Err(error),
         })?;
         if !self.key.verifies(&self.name(module), &mut code, &mac)? {
-            tracing::warn!(%module, "the cached code was changed or has another node's key; the module is compiled again");
-            durable::remove(&entry)?;
+            kept::repaired(entry, "its code was changed, or has another node's key");
+            durable::remove(entry)?;
             return Ok(None);
         }
         code.rewind()?;

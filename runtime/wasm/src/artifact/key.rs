@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use hmac::{Hmac, Mac as _};
-use sampan_util::bounded;
+use sampan_util::kept;
 use sha2::Sha256;
 
 use super::durable;
@@ -67,7 +67,7 @@ impl NodeKey {
         if found.mode() & 0o077 != 0 || found.uid() != rustix::process::geteuid().as_raw() {
             return Ok(Err(KeyError::Exposed));
         }
-        Ok(bounded::read_small(path)?.try_into().map(Self).map_err(|_| KeyError::WrongLength))
+        Ok(kept::read(path)?.unwrap_or_default().try_into().map(Self).map_err(|_| KeyError::WrongLength))
     }
 
     /// The authentication code of `content` under a name.

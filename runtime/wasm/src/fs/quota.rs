@@ -8,13 +8,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, Metadata};
-use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use sampan_cri::VolumeLimit;
+use sampan_util::tree;
 
 /// The unit of the account, in bytes.
 pub(super) const BLOCK: u64 = 4096;
@@ -176,20 +176,13 @@ impl Change<'_> {
 
 /// What the files in a directory take, and whether all could be read. Links are not followed.
 fn walk(root: &Path) -> (u64, bool) {
-    let (mut bytes, mut is_complete) = (0_u64, true);
-    let (mut directories, mut linked) = (vec![root.to_owned()], HashSet::new());
-    while let Some(directory) = directories.pop() {
-        let entries = fs::read_dir(directory);
-        is_complete &= entries.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::NotFound);
-        for entry in entries.into_iter().flatten().flatten() {
-            let Ok(file) = entry.metadata() else { continue };
-            let has_content = file.is_file() && (file.nlink() == 1 || linked.insert(identity(&file)));
-            bytes =
-                bytes.saturating_add(BLOCK).saturating_add(if has_content { content(file.len()) } else { 0 });
-            if file.is_dir() {
-                directories.push(entry.path());
-            }
+    let mut bytes = 0_u64;
+    let mut linked = HashSet::new();
+    let coverage = tree::walk(root, &mut |entry| {
+        bytes = bytes.saturating_add(BLOCK);
+        if entry.is_file && (entry.links == 1 || linked.insert(entry.identity)) {
+            bytes = bytes.saturating_add(content(entry.length));
         }
-    }
-    (bytes, is_complete)
+    });
+    (bytes, coverage == tree::Coverage::Complete)
 }

@@ -181,6 +181,8 @@ impl ImageStore {
 
     /// Loads the code of all of an image's components, one after the other; `least` is the slowest acceptable tier.
     async fn compile(&self, stored: &StoredImage, least: Tier) -> Result<Artifact, ArtifactError> {
+        let (library, image) = (self.library.clone(), stored.clone());
+        blocking(move || library.check(&image)).await.map_err(ModuleError::library)?;
         let mut artifact = self.compile_component(&stored.module, &stored.config, least).await?;
         for other in &stored.others {
             artifact.others.push(self.compile_component(&other.module, &other.config, least).await?);
@@ -216,6 +218,12 @@ impl ImageStore {
     ) -> Result<Arc<Artifact>, ArtifactError> {
         let artifact = match self.compile(&stored, Tier::Baseline).await {
             Err(error @ ArtifactError::Damaged(_)) if stored.pulled => {
+                if let ArtifactError::Damaged(
+                    ModuleError::File { path, .. } | ModuleError::FileMismatch(path),
+                ) = &error
+                {
+                    sampan_util::kept::repaired(path, "it cannot be read, or does not match its digest");
+                }
                 // The next pull then fetches it again.
                 let library = self.library.clone();
                 if let Err(error) = blocking(move || library.remove(&id.to_string())).await {

@@ -118,6 +118,7 @@ impl Spool {
                 Found::Message { summary: Summary::of(&message), is_wanted: is_wanted(&message.topic) }
             }
             Ok(None) => {
+                sampan_util::kept::lost(&path(&self.claim.directory, id), "it does not match its checksum");
                 self.remove(id);
                 Found::Damaged
             }

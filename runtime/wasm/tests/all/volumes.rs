@@ -100,6 +100,22 @@ fn whatever_an_image_holds_is_there_as_files() {
 }
 
 #[test]
+fn importing_again_repairs_the_files_that_pods_have_mounted() {
+    let place = Fixture::new();
+    let archive = place.file("site.tar", &tar(&[("a/limit", b"1000"), ("b", b"b")]));
+    let expected = place.imported(&archive).unwrap();
+    let mounted = place.library.path(&place.library.list().unwrap()[0].id).unwrap();
+    let inode = || std::os::unix::fs::MetadataExt::ino(&mounted.metadata().unwrap());
+    let before = inode();
+    for (name, content) in [("a/limit", "1800"), ("stray", "")] {
+        drop(fs::remove_file(mounted.join(name)));
+        fs::write(mounted.join(name), content).unwrap();
+        assert_eq!(place.imported(&archive).unwrap(), expected);
+    }
+    assert_eq!(inode(), before);
+}
+
+#[test]
 fn an_image_stays_when_its_tag_moves_on_and_goes_when_it_is_removed() {
     let place = Fixture::new();
     let (one, two) = (place.file("one", b"1"), place.file("two", b"2"));

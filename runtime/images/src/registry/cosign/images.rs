@@ -67,7 +67,7 @@ impl SignedImages {
     }
 
     fn save(&self, image: &Reference, record: &Record) -> io::Result<()> {
-        let (path, bytes) = (self.record(image), serde_json::to_vec(record)?);
+        let (path, bytes) = (self.record(image), sampan_util::kept::to_json(record)?);
         if bounded::read_small(&path).is_ok_and(|saved| saved == bytes) {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl SignedImages {
 }
 
 fn read_record(path: &Path) -> Option<Record> {
-    serde_json::from_slice(&bounded::read_small(path).ok()?).ok()
+    sampan_util::kept::read_json(path)
 }
 
 /// The parsed name, if its image needs a signature.

@@ -73,7 +73,7 @@ impl Claim {
             return Ok(());
         };
         file::make_private_dir(&self.directory)?;
-        file::replace_private(&self.directory.join(RECORD_FILE), &serde_json::to_vec(&record)?)?;
+        sampan_util::kept::write_json(&self.directory.join(RECORD_FILE), &record)?;
         file::sync_parent(&self.directory)?;
         self.with(|slot| slot.is_saved = slot.record == record);
         Ok(())

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use sampan_cri::{ContainerEvent, PodRef, SandboxId};
-use sampan_util::{bounded, file};
+use sampan_util::{file, kept};
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -90,8 +90,7 @@ impl Slot {
     /// Reads a session's directory. One whose record is damaged gets that of no workload: its subscriber still finds
     /// it by its name.
     fn load(directory: &Path) -> Self {
-        let bytes = bounded::read_small(directory.join(RECORD_FILE));
-        let record = bytes.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let record = kept::read_json(&directory.join(RECORD_FILE));
         let usage = stored_in(directory).unwrap_or_default();
         let unknown = || Record {
             family: String::new(),
@@ -288,14 +287,13 @@ fn stored_in(directory: &Path) -> std::io::Result<Usage> {
 fn inherited_pods(root: &Path, earlier_pods: &HashSet<String>) -> HashSet<String> {
     let path = root.join(INHERITED_FILE);
     if root.exists() {
-        let bytes = bounded::read_small(&path).unwrap_or_default();
-        return serde_json::from_slice(&bytes).unwrap_or_default();
+        return kept::read_json(&path).unwrap_or_default();
     }
     let saved = file::make_private_dir(root).and_then(|()| {
         if earlier_pods.is_empty() {
             return Ok(());
         }
-        file::replace_private(&path, &serde_json::to_vec(earlier_pods)?)
+        kept::write_json(&path, earlier_pods)
     });
     if let Err(error) = saved {
         tracing::warn!(path = %root.display(), %error, "failed to create the directory of MQTT sessions");
