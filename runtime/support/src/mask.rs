@@ -27,12 +27,14 @@ const MAX_BLOCKS: usize = 450_000;
 const MAX_NAMES: usize = 20_000;
 
 /// The forms of credentials. The one group of each alternative is the secret.
-const CREDENTIALS: [&str; 8] = [
+const CREDENTIALS: [&str; 9] = [
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----((?s:.*?))(?:-----END|\z)",
     r"(eyJ[\w-]{8,}\.[\w-]+\.[\w-]*)",
     r"(K10[0-9a-f]{8,}::[\w:.-]+)",
     r"://[^\s/:@]*:([^\s/]*)@",
     r"://([^\s/:@]+)@",
+    // The query of a URL. Events quote that of a probe, also after its pod is gone.
+    r#"\?([\w.%~-]+=[^\s"]*)"#,
     r"(?i:authorization\W{1,4}\w+|bearer)[ \t]+([\w.~+/=-]{8,})",
     r#"(?i:password|passwd|passphrase|secret|token|(?:api|access|secret|private)[_-]?key|signature|[?&]sig|[?&]key)(?:="?|":[ \t]?")([^\s"&]+)"#,
     r#"(?i:(?:password|passwd|passphrase):|--[\w-]*(?:password|secret|token|-key))[ \t]+"?([^\s"-][^\s"]*)"#,

@@ -115,13 +115,15 @@ pub(crate) fn learn_config_map(config_map: &Value, masker: &mut Masker) {
     }
 }
 
-/// Learns the literal values of variables and headers in a pod's spec, and the credentials in its commands. Adds the names
+/// Learns what is cut from a pod, and so must be cut from messages and logs too: the values of variables, headers and
+/// annotations, its commands, and the queries of its probes and hooks. Adds the names
 /// of the Secrets that the pod cannot have started without to `secrets`.
 pub(crate) fn learn_pod(value: &Value, masker: &mut Masker, secrets: &mut Vec<String>) {
     let words = [strings(value, "command"), strings(value, "args")].concat();
     if !words.is_empty() {
         masker.learn_credentials(words.join(" ").as_bytes());
     }
+    words.iter().for_each(|word| masker.learn_private(word.as_bytes()));
     for item in value.as_array().into_iter().flatten() {
         learn_pod(item, masker, secrets);
     }
@@ -132,6 +134,24 @@ pub(crate) fn learn_pod(value: &Value, masker: &mut Masker, secrets: &mut Vec<St
                     let (name, value) = (text(entry, "/name"), text(entry, "/value"));
                     masker.learn_private(value.as_bytes());
                     masker.learn_credentials(format!("{name}={value}").as_bytes());
+                }
+            }
+            "httpGet" => {
+                let query = text(member, "/path").split_once('?').map_or("", |(_, query)| query);
+                masker.learn_private(query.as_bytes());
+                for value in query.split('&').filter_map(|pair| pair.rsplit('=').next()) {
+                    masker.learn_private(value.as_bytes());
+                }
+            }
+            "annotations" => {
+                for (name, value) in member.as_object().into_iter().flatten() {
+                    let value = value.as_str().unwrap_or_default().as_bytes();
+                    // The cluster's own annotations repeat names and images, which the bundle has on purpose.
+                    if ["kubernetes.io/", "sampan.dev/"].iter().any(|domain| name.contains(domain)) {
+                        masker.learn_credentials(value);
+                    } else {
+                        masker.learn_private(value);
+                    }
                 }
             }
             "secretKeyRef" | "secretRef" | "secret" if member.get("optional") != Some(&Value::Bool(true)) => {
@@ -149,6 +169,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn what_is_cut_from_a_pod_is_cut_from_messages_too() {
+        let pod = json!({
+            "metadata": {"annotations": {"note": "an-annotation"}},
+            "spec": {"containers": [{
+                "args": ["an-argument"],
+                "livenessProbe": {"httpGet": {"path": "/health?k=a-probes-key"}},
+            }]},
+        });
+        let mut masker = Masker::new().unwrap();
+        learn_pod(&pod, &mut masker, &mut Vec::new());
+        for cut in ["an-annotation", "an-argument", "a-probes-key"] {
+            assert!(!masker.mask(format!("failed with {cut}.").as_bytes()).contains(cut), "{cut}");
+        }
+        // An event may outlive its pod.
+        let masked = masker.mask(br#"Get "http://10.0.0.1/ready?x=1": refused"#);
+        assert!(masked.contains("/ready") && !masked.contains("x=1"), "{masked}");
+    }
 
     #[test]
     fn only_strings_of_the_allow_list_are_kept() {
