@@ -29,6 +29,7 @@ mod runtime;
 mod sandboxes;
 mod security;
 mod signals;
+mod sub_paths;
 mod system;
 pub mod testing;
 mod users;

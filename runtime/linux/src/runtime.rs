@@ -142,6 +142,7 @@ impl ContainerRuntime for LinuxRuntime {
             Err(error) => return Err(error),
         };
         unless_missing(self.inner.remove(id).await)?;
+        crate::sub_paths::release_all(id);
         if let Some(config) = config {
             self.inner.clean_up(config).await;
         }
@@ -184,6 +185,8 @@ impl ContainerRuntime for LinuxRuntime {
                 source,
             })?;
         }
+        crate::sub_paths::pin(id, &mut config)
+            .map_err(|source| RuntimeError::Io { operation: "mounting a subPath".into(), source })?;
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: id.to_owned(),
             config: Some(convert::container(
@@ -211,8 +214,13 @@ impl ContainerRuntime for LinuxRuntime {
         let _lock = self.inner.lock_sandbox(convert::sandbox_id(&status)).await;
         let request = cri::StartContainerRequest { container_id: raw(&id.0).to_owned() };
         let mut client = self.inner.client.runtime();
-        match call_with_timeout(LONG_REQUEST_TIMEOUT, "StartContainer", client.start_container(request)).await
-        {
+        let started =
+            call_with_timeout(LONG_REQUEST_TIMEOUT, "StartContainer", client.start_container(request)).await;
+        // After a timeout the runtime may still mount them.
+        if let (Ok(_), Some(metadata)) = (&started, &status.metadata) {
+            crate::sub_paths::release(convert::sandbox_id(&status), &metadata.name);
+        }
+        match started {
             Ok(_) => Ok(()),
             Err(RuntimeError::Invalid { why }) => Err(RuntimeError::Start { why }),
             Err(error) => Err(error),
