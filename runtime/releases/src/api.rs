@@ -43,6 +43,8 @@ pub(crate) struct Release {
     pub(crate) applier: Applier,
     /// Set by the worker from the switch to the end of the probation; see [`crate::memory::lease_committed`].
     pub(crate) is_committed: AtomicBool,
+    /// The nodes that have confirmed their pods; see [`crate::confirm`].
+    pub(crate) confirmed: parking_lot::Mutex<std::collections::HashSet<String>>,
     /// Secrets that take the place of the stored ones, while a change of the source is tried.
     previews: Vec<Value>,
     /// Present in a SiteRelease, whose spec and generation are those of its Release.
@@ -142,6 +144,7 @@ impl Release {
             client: client.clone(),
             applier: Applier::new(client.clone(), COMPONENT),
             is_committed: AtomicBool::new(false),
+            confirmed: parking_lot::Mutex::default(),
             previews,
             site: None,
         })
@@ -160,6 +163,7 @@ impl Release {
             client: fleet.client.clone(),
             applier: fleet.applier.confined_to(site.namespace.clone()),
             is_committed: AtomicBool::new(false),
+            confirmed: parking_lot::Mutex::default(),
             previews: Vec::new(),
             site: Some(site),
         }

@@ -36,6 +36,8 @@ pub(crate) struct Sample {
     pub(crate) restarts: BTreeMap<String, Restarts>,
     /// Whether some pods could not be read.
     pub(crate) is_partial: bool,
+    /// Whether all that is missing is a node's confirmation, of which no watch will tell.
+    pub(crate) is_unconfirmed: bool,
 }
 
 /// The restarts of a pod's containers.

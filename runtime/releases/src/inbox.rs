@@ -80,7 +80,7 @@ impl InboxEntry {
 }
 
 fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
-    serde_json::from_slice(&bounded::read_small(file).ok()?).ok()
+    sampan_util::kept::read_json(file)
 }
 
 /// Replaces a file if it has other content.
@@ -155,7 +155,7 @@ impl Inbox {
     pub fn offer(&self, bundle: &Bundle, permission: Permission) -> io::Result<()> {
         write(
             &self.offer_file(&bundle.contents.name),
-            &serde_json::to_vec(&InboxEntry::of(bundle, permission))?,
+            &sampan_util::kept::to_json(&InboxEntry::of(bundle, permission))?,
         )
     }
 
@@ -168,7 +168,7 @@ impl Inbox {
             return Ok(());
         }
         // A new file in this directory wakes the intake, which removes the other bundles.
-        write(&self.offers_directory().join("held"), &serde_json::to_vec(digests)?)
+        write(&self.offers_directory().join("held"), &sampan_util::kept::to_json(digests)?)
     }
 
     /// See [`Self::hold`].
@@ -220,7 +220,7 @@ impl Inbox {
     }
 
     pub(crate) fn write_status(&self, name: &str, status: &Status) -> io::Result<()> {
-        write(&self.status_file(name), &serde_json::to_vec(status)?)
+        write(&self.status_file(name), &sampan_util::kept::to_json(status)?)
     }
 
     /// Keeps copies of these statuses, and of no others.

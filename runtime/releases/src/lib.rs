@@ -13,6 +13,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod api;
+pub mod confirm;
 pub mod controller;
 mod error;
 mod fleet;

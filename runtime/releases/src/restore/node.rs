@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Router;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use sampan_util::bounded;
+use sampan_util::kept;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -44,10 +44,9 @@ async fn serve(file: PathBuf, request: Value) -> Result<Value, BoxError> {
 /// Changes the file. A damaged one is replaced.
 fn change(file: &Path, change: impl FnOnce(&mut SiteVersions)) -> std::io::Result<()> {
     let _changing = CHANGING.lock();
-    let stored = bounded::read_small(file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    let mut versions: SiteVersions = stored.unwrap_or_default();
+    let mut versions: SiteVersions = kept::read_json(file).unwrap_or_default();
     change(&mut versions);
-    crate::inbox::write(file, &serde_json::to_vec(&versions)?)
+    crate::inbox::write(file, &kept::to_json(&versions)?)
 }
 
 /// Adds a stamp to the file, and drops those of another site.

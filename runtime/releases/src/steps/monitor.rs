@@ -97,7 +97,9 @@ impl Worker<'_> {
             events
         };
         let after = release.update(&mut record).await?;
-        let has_work = is_recovering || (after.probation.is_none() && after.current.is_some() && !is_final);
+        let has_work = is_recovering
+            || sample.is_unconfirmed
+            || (after.probation.is_none() && after.current.is_some() && !is_final);
         let pause = pause(release, &after, &sample, terms);
         Ok(if has_work { pause.min(TRIAL_PAUSE / 2) } else { pause })
     }

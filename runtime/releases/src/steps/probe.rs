@@ -10,6 +10,7 @@ use sampan_util::error::chain;
 use serde_json::Value;
 
 use crate::api::{Release, escape, optional};
+use crate::confirm::ReadyPods;
 use crate::error::ReleaseError;
 use crate::health::{self, Culprit, Exit, Restarts, Sample};
 use crate::workloads::{is, text};
@@ -43,6 +44,7 @@ impl Release {
         exempt: &BTreeSet<String>,
     ) -> Result<Sample, ReleaseError> {
         let (mut sample, mut nodes) = (Sample::default(), None);
+        let mut ready_pods = ReadyPods::default();
         for target in targets {
             let counts = !exempt.contains(&exempt_name(target));
             let Workload { live, pods } = match self.workload(target).await {
@@ -61,6 +63,7 @@ impl Release {
                     continue;
                 }
             };
+            ready_pods.add(&pods);
             // A Job's own limits say how often its pods may fail.
             if counts && target.kind != "Job" {
                 let name =
@@ -91,6 +94,12 @@ impl Release {
                 }
             }
             sample.unready.get_or_insert(why);
+        }
+        // A site's nodes are asked by their guards, and thousands of metered links must not pay for each restart.
+        if sample.unready.is_none() && self.site.is_none() {
+            sample.unready = Box::pin(self.confirm(ready_pods)).await;
+            sample.delay.clone_from(&sample.unready);
+            sample.is_unconfirmed = sample.unready.is_some();
         }
         Ok(sample)
     }
