@@ -55,6 +55,7 @@ pub use auth::{
     UserInfo, revoked,
 };
 pub use body::Body;
+pub use discovery::HealthCheck;
 pub use encryption::{EncryptionError, EncryptionSettings};
 pub use enrolled::{ASSIGNED_LABELS, CLUSTER_FACTS, LABELS_APPLIED, NODE_PARTS};
 pub use filters::take_websocket_token;

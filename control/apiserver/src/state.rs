@@ -89,6 +89,8 @@ pub(crate) struct ServerState {
     pub(crate) requests: RequestMetrics,
     /// More for `/metrics`.
     pub(crate) figures: Option<RenderMetrics>,
+    /// Further checks of `/readyz` and `/healthz`.
+    pub(crate) health_checks: Vec<crate::discovery::HealthCheck>,
     /// Knows the machines whose keys are revoked; without it, none is.
     pub(crate) revocations: Option<Arc<dyn Revocations>>,
     /// Routes below `/sampan/v1/`, where there are any.

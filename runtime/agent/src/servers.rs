@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use sampan_transport::{KeyId, Role, Target};
 use sampan_tunnel::{ServerInfo, ServersView};
-use sampan_util::bounded;
-use sampan_util::file;
+use sampan_util::kept;
 use serde::{Deserialize, Serialize};
 
 use crate::error::AgentError;
@@ -51,21 +50,8 @@ impl KnownServers {
     /// Loads the list that an earlier run stored in `directory`; `seeds` are the configured addresses.
     pub(crate) fn load(directory: &Path, seeds: Vec<String>) -> Self {
         let path = directory.join("servers.json");
-        let servers = match bounded::read_small(&path) {
-            Ok(text) => match read(&text) {
-                Some(servers) => servers,
-                None => {
-                    tracing::warn!(path = %path.display(), "the list of servers is damaged; it is ignored");
-                    Vec::new()
-                }
-            },
-            Err(error) => {
-                if error.kind() != std::io::ErrorKind::NotFound {
-                    tracing::warn!(path = %path.display(), %error, "failed to read the list of servers");
-                }
-                Vec::new()
-            }
-        };
+        let stored = kept::read_json::<Vec<StoredServer>>(&path);
+        let servers = stored.and_then(parse).unwrap_or_default();
         Self { seeds, view: ServersView { servers, leader: None }, path }
     }
 
@@ -95,8 +81,7 @@ impl KnownServers {
                 addresses: server.addresses.clone(),
             })
             .collect();
-        let text = serde_json::to_vec_pretty(&saved).unwrap_or_default();
-        file::replace_private(&self.path, &text)
+        kept::write_json(&self.path, &saved)
             .map_err(|source| AgentError::File { path: self.path.clone(), source })
     }
 
@@ -162,8 +147,7 @@ fn target(server: &ServerInfo) -> Target {
     Target { addresses: server.addresses.clone(), role: Role::Server, key: Some(server.key), allow_tcp: true }
 }
 
-fn read(text: &[u8]) -> Option<Vec<ServerInfo>> {
-    let saved: Vec<StoredServer> = serde_json::from_slice(text).ok()?;
+fn parse(saved: Vec<StoredServer>) -> Option<Vec<ServerInfo>> {
     let servers = saved.into_iter().map(|server| {
         let key = server.key.parse().ok()?;
         Some(ServerInfo { name: server.name, key, addresses: server.addresses })

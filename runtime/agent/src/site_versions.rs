@@ -3,7 +3,6 @@
 //! A server whose database was restored from before these versions refuses. The node then goes on as if it had no link,
 //! and never gets the older objects. `sampan-releases` writes the file, and decides on the server.
 
-use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use http::header::CONTENT_TYPE;
 use http::{Request, StatusCode};
 use sampan_apiserver::{Body, SITE_VERSIONS_PATH, http1};
 use sampan_transport::{Connection, Purpose};
-use sampan_util::bounded;
+use sampan_util::kept;
 use serde_json::Value;
 
 use crate::quorum_check::UnusableServer;
@@ -23,7 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Succeeds if the node may use the server of this connection. Otherwise the connection is closed.
 pub(crate) async fn report(connection: &Connection, directory: &Path) -> Result<(), UnusableServer> {
-    let Some(versions) = read(&directory.join(SITE_VERSIONS_FILE)) else { return Ok(()) };
+    // The leader replaces a damaged file.
+    let Some(versions) = kept::read_json::<Value>(&directory.join(SITE_VERSIONS_FILE)) else { return Ok(()) };
     let sending = async {
         let request = Request::post(SITE_VERSIONS_PATH).header(CONTENT_TYPE, "application/json");
         let request = request.body(Body::from(versions.to_string())).ok()?;
@@ -36,22 +36,6 @@ pub(crate) async fn report(connection: &Connection, directory: &Path) -> Result<
         connection.close(&error.to_string());
     }
     verdict
-}
-
-/// The file's content; `None` if the node has no versions. The leader replaces a damaged file.
-fn read(path: &Path) -> Option<Value> {
-    let why = match bounded::read_small(path).map(|bytes| serde_json::from_slice(&bytes)) {
-        Ok(Ok(versions)) => return Some(versions),
-        Err(error) if error.kind() == ErrorKind::NotFound => return None,
-        Err(error) => error.to_string(),
-        Ok(Err(error)) => error.to_string(),
-    };
-    tracing::warn!(
-        path = %path.display(),
-        why,
-        "failed to read the site's versions: a restored server could take this node back to older ones"
-    );
-    None
 }
 
 /// What the status of the response means; `None` if there was no response.

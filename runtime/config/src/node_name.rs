@@ -47,14 +47,19 @@ fn host() -> String {
 /// Stores the name of a node that joins no cluster, for its next start.
 pub fn store(tls: &Path, name: &str) -> Result<(), CommandError> {
     let path = tls.join(FILE);
-    sampan_base::text_file::replace(&path, &format!("{name}\n"), 0o600)
+    let text = sampan_util::kept::with_checksum(format!("{name}\n").as_bytes());
+    sampan_base::text_file::replace(&path, &String::from_utf8_lossy(&text), 0o600)
         .with_context(|| format!("{} cannot be written", path.display()))
 }
 
 /// The stored name. Without its line feed, the file was truncated.
 fn stored(tls: &Path) -> Option<String> {
-    let text = bounded::read_small_string(tls.join(FILE)).ok()?;
-    let name = text.strip_suffix('\n')?;
+    let path = tls.join(FILE);
+    let file = sampan_util::kept::read(&path).ok()??;
+    let content = sampan_util::kept::verified(&file)
+        .inspect_err(|error| sampan_util::kept::repaired(&path, error))
+        .ok()?;
+    let (name, _) = std::str::from_utf8(content).ok()?.split_once('\n')?;
     sampan_api::names::is_dns1123_subdomain(name).is_empty().then(|| name.to_owned())
 }
 

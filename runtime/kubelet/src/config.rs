@@ -141,6 +141,8 @@ pub struct Config {
     pub clock_skew: Option<ClockSkew>,
     /// Reports what is stuck, if that is watched: the node is then not ready.
     pub stall: Option<Stall>,
+    /// Names the damaged files that could not be repaired, each with what is lost and the cure.
+    pub damage: Option<Arc<dyn Fn() -> Vec<String> + Send + Sync>>,
     /// The number of requests that this node has answered for ingresses.
     pub ingress: sampan_ingress::Counts,
     /// The network policies, which must know a pod before it starts.
@@ -241,6 +243,7 @@ impl Config {
             link: None,
             clock_skew: None,
             stall: None,
+            damage: None,
             ingress: sampan_ingress::Counts::default(),
             policies: None,
             local_pods: None,

@@ -11,7 +11,8 @@ use kube::api::Api;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{ApiLink, Change, Informer, Pace, Recorder};
 use sampan_cri::{ContainerEvent, ContainerId, EventStream, SandboxStatus};
-use sampan_util::bounded;
+use sampan_util::file::{AtomicFile, Durability, Mode};
+use sampan_util::kept;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -401,8 +402,7 @@ async fn watch_api_link(manager: Arc<Manager>, mut link: watch::Receiver<ApiLink
 
 /// The containers that ended only because the node was shut down.
 fn read_interrupted(paths: &Paths) -> HashSet<ContainerId> {
-    let text = bounded::read_small(paths.interrupted()).unwrap_or_default();
-    serde_json::from_slice(&text).unwrap_or_default()
+    kept::read_json(&paths.interrupted()).unwrap_or_default()
 }
 
 fn write_interrupted(paths: &Paths, ids: &[ContainerId]) {
@@ -413,7 +413,9 @@ fn write_interrupted(paths: &Paths, ids: &[ContainerId]) {
             _ => Ok(()),
         }
     } else {
-        serde_json::to_vec(ids).map_err(std::io::Error::other).and_then(|text| std::fs::write(&path, text))
+        kept::to_json(&ids).and_then(|json| {
+            AtomicFile::create(&path, Mode::DEFAULT)?.commit_with(&json, Durability::Unsynced)
+        })
     };
     if let Err(error) = written {
         tracing::warn!(path = %path.display(), %error, "failed to write the list of interrupted containers");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sampan_client::ObjectKey;
-use sampan_util::bounded;
+use sampan_util::kept;
 
 use crate::service::PortName;
 
@@ -30,8 +30,7 @@ struct Recorded {
 impl LocalPorts {
     /// A missing or damaged file records nothing.
     pub(crate) fn new(file: PathBuf) -> Self {
-        let ports =
-            serde_json::from_slice(&bounded::read_small(&file).unwrap_or_default()).unwrap_or_default();
+        let ports = kept::read_json(&file).unwrap_or_default();
         Self(Arc::new(Mutex::new(Recorded { file, ports })))
     }
 
@@ -65,7 +64,7 @@ impl Recorded {
     fn write(&self) {
         let written = || {
             self.file.parent().map_or(Ok(()), sampan_util::file::make_private_dir)?;
-            sampan_util::file::replace_private(&self.file, &serde_json::to_vec(&self.ports)?)
+            kept::write_json(&self.file, &self.ports)
         };
         if let Err(error) = written() {
             tracing::warn!(%error, "failed to record the services' local ports: they may change at the next start");

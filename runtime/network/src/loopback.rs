@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use sampan_resources::ports::has_only_localhost;
-use sampan_util::bounded;
+use sampan_util::kept;
 use serde::{Deserialize, Serialize};
 
 use crate::{LocalPorts, NetworkError, system};
@@ -93,12 +93,12 @@ impl LoopbackRanges {
             return Ok(());
         }
         self.0.file.parent().map_or(Ok(()), sampan_util::file::make_private_dir)?;
-        sampan_util::file::replace_private(&self.0.file, &serde_json::to_vec(&ranges)?)
+        kept::write_json(&self.0.file, &ranges)
     }
 
     /// A missing or damaged file records nothing.
     fn recorded(&self) -> Recorded {
-        serde_json::from_slice(&bounded::read_small(&self.0.file).unwrap_or_default()).unwrap_or_default()
+        kept::read_json(&self.0.file).unwrap_or_default()
     }
 }
 

@@ -13,6 +13,7 @@ use sampan_kubelet::{ClockSkew, Kubelet};
 use sampan_network::policy::guard;
 use sampan_network::service::Slices;
 use sampan_network::{PodNetwork, Policies, RangeConfig, RemotePodForwarder, ServiceRange, SetUp, upkeep};
+use sampan_util::kept;
 use sampan_wasm::ImageStore;
 use sampan_wasm::WasmRuntime;
 use sampan_wasm::engine::Engines;
@@ -228,6 +229,10 @@ async fn start_kubelet(
     if let Err(error) = process.loopback.record() {
         tracing::warn!(%error, "failed to record the node's loopback ranges: they may change at the next start");
     }
+    let readiness = kubelet.readiness();
+    let ready_pods =
+        move || Some(readiness.pods()?.into_iter().filter(|pod| pod.is_ready).map(|pod| pod.uid).collect());
+    let releases = releases.merge(sampan_releases::confirm::node_route(ready_pods));
     node_router.connect(
         kubelet.server().merge(releases).merge(guard.unwrap_or_default()).merge(process.plans.route()),
     );
@@ -322,6 +327,8 @@ fn configure(
     config.device_plugin_dir = settings.pods.device_plugin_dir.clone().or(usual);
     config.eviction = settings.pods.eviction.clone();
     config.reserved = settings.pods.reserved;
+    let data_dir = settings.data_dir.clone();
+    config.damage = Some(Arc::new(move || kept::findings(&data_dir, kept::Outcome::Lost)));
     config.image_dir = settings.data_dir.join("images");
     let others = [
         ("the database", "db"),
@@ -410,6 +417,7 @@ fn wasm_runtime(
     let images =
         ImageStore::open(&settings.data_dir.join("images"), engines.clone(), settings.compiler.clone())
             .with_context(|| "the images cannot be used".to_owned())?;
+    images.library().set_spare_blobs(sampan_releases::store(&settings.data_dir).blobs());
     let servers = crate::content::client(settings, node_router, &process.meter)?;
     images.set_code_source(servers.clone());
     process.plans.set_client(&servers);

@@ -22,6 +22,7 @@ use sampan_store::Storage as _;
 use sampan_upgrade::control::{self, Pod, PodState, Request, Response, Status};
 use sampan_upgrade::{Directory, Service};
 use sampan_util::error::chain;
+use sampan_util::kept;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -39,7 +40,7 @@ const RELEASES: &str = "/apis/sampan.dev/v1/releases";
 /// How many requests are served at the same time.
 const MAX_CLIENTS: usize = 8;
 
-/// Computes a warning, if there is reason for one.
+/// Computes a warning or a problem, if there is reason for one.
 pub type WarningSource = dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync;
 
 /// The parts whose health counts; each is set when it starts. Clones share them.
@@ -63,6 +64,7 @@ struct Parts {
     liveness: Liveness,
     server: Weak<ApiServer>,
     pod_cidrs: Option<Weak<WarningSource>>,
+    admin_access: Option<Weak<WarningSource>>,
 }
 
 impl Health {
@@ -71,9 +73,16 @@ impl Health {
         self.0.lock().liveness.clone()
     }
 
-    /// Makes a quorum of the store a condition of health.
+    /// Makes a quorum of the store, and the success of its last write, conditions of health.
     pub fn set_store(&self, store: &Arc<RaftStore>) {
-        self.0.lock().store = Some(Arc::downgrade(store));
+        let store = Arc::downgrade(store);
+        self.0.lock().store = Some(Weak::clone(&store));
+        self.liveness().watch_condition("the database", move || store.upgrade()?.write_error());
+    }
+
+    /// Makes it a condition of health that the administrator can connect, for as long as `problem` is kept.
+    pub fn set_admin_access(&self, problem: &Arc<WarningSource>) {
+        self.0.lock().admin_access = Some(Arc::downgrade(problem));
     }
 
     /// Lets an agent report whether it is connected to a server.
@@ -221,6 +230,8 @@ async fn serve_client(mut stream: UnixStream, state: &SocketState) {
 async fn status(SocketState { settings, health, supervisor }: &SocketState) -> Status {
     let Parts { store, link, node, api, .. } = health.parts();
     let mut status = Status { pid: std::process::id(), version: VERSION.to_owned(), ..Status::default() };
+    status.damage = kept::findings(&settings.data_dir, kept::Outcome::Lost);
+    status.warnings = kept::findings(&settings.data_dir, kept::Outcome::Repaired);
     if let Some(problem) = health.liveness().problem() {
         // The other checks might get stuck too.
         status.problems.push(problem);
@@ -237,6 +248,12 @@ async fn status(SocketState { settings, health, supervisor }: &SocketState) -> S
             Ok(Err(error)) => status.problems.push(chain(&error)),
             Err(_) => status.problems.push("the database does not respond".to_owned()),
         }
+        if store.is_rebuilding() {
+            status.problems.push("its database is being rebuilt from the other servers".to_owned());
+        }
+    }
+    if let Some(problem) = health.parts().admin_access.and_then(|problem| problem.upgrade()) {
+        status.problems.extend(problem().await);
     }
     if let Some(node) = node {
         // Without a connection, the node has no server to report to.

@@ -17,6 +17,9 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 type InProgress = Arc<()>;
 type StartProbe = Box<dyn Fn(&Handle, InProgress) + Send>;
 
+/// Returns a problem that a restart may cure, if there is one. It must not block.
+type Condition = Box<dyn Fn() -> Option<String> + Send>;
+
 struct Part {
     runtime: Handle,
     start_probe: StartProbe,
@@ -27,7 +30,10 @@ struct Part {
 
 /// The watched parts by name. Clones share them.
 #[derive(Clone, Default)]
-pub struct Liveness(Arc<Mutex<BTreeMap<&'static str, Part>>>);
+pub struct Liveness {
+    parts: Arc<Mutex<BTreeMap<&'static str, Part>>>,
+    conditions: Arc<Mutex<BTreeMap<&'static str, Condition>>>,
+}
 
 impl Liveness {
     /// Watches the threads that run a runtime's tasks.
@@ -62,20 +68,29 @@ impl Liveness {
     ) {
         let part =
             Part { runtime, start_probe: Box::new(start_probe), probe: Weak::new(), waited: Duration::ZERO };
-        self.0.lock().insert(name, part);
+        self.parts.lock().insert(name, part);
+    }
+
+    /// Watches a part that finds its own problems.
+    pub fn watch_condition(&self, name: &'static str, problem: impl Fn() -> Option<String> + Send + 'static) {
+        self.conditions.lock().insert(name, Box::new(problem));
     }
 
     /// The runtimes of the parts, each once.
     pub(crate) fn runtimes(&self) -> Vec<Handle> {
-        let parts = self.0.lock();
+        let parts = self.parts.lock();
         let by_id: HashMap<_, _> =
             parts.values().map(|part| (part.runtime.id(), part.runtime.clone())).collect();
         by_id.into_values().collect()
     }
 
-    /// A sentence that names the stuck parts, if there are any.
+    /// A sentence that names the stuck parts, or else another problem that a restart may cure.
     pub fn problem(&self) -> Option<String> {
-        let parts = self.0.lock();
+        self.stuck().or_else(|| self.conditions.lock().values().find_map(|problem| problem()))
+    }
+
+    fn stuck(&self) -> Option<String> {
+        let parts = self.parts.lock();
         let is_stuck = |part: &Part| part.waited >= STUCK_AFTER && part.probe.strong_count() > 0;
         let stuck: Vec<&str> =
             parts.iter().filter(|(_, part)| is_stuck(part)).map(|(name, _)| *name).collect();
@@ -85,7 +100,7 @@ impl Liveness {
 
     /// Probes each part whose last probe has completed; `interval` has passed since the last call.
     pub(crate) fn probe(&self, interval: Duration) {
-        for part in self.0.lock().values_mut() {
+        for part in self.parts.lock().values_mut() {
             if part.probe.strong_count() > 0 {
                 part.waited += interval;
             } else {

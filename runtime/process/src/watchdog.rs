@@ -1,4 +1,4 @@
-//! Feeds the init system's watchdog while no part of this process is stuck.
+//! Feeds the init system's watchdog while no part of this process is stuck, and a server can write and be reached.
 //!
 //! It has a thread of its own, so that it still reports when all other threads hang.
 
@@ -48,6 +48,6 @@ fn report(supervisor: &Supervisor, problem: Option<&str>) {
     supervisor.status(problem.unwrap_or("running"));
     match problem {
         Some(problem) => tracing::error!("{problem}; restart it, unless the init system does"),
-        None => tracing::info!("sampan is no longer stuck"),
+        None => tracing::info!("sampan is no longer stuck, and works again"),
     }
 }

@@ -1,7 +1,5 @@
 //! Shared by servers and agents as machines of a cluster: key, certificate, clock.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -63,14 +61,8 @@ pub(crate) fn reset_key(data_dir: &Path) -> Result<[u8; 64], CommandError> {
     }
     let mut key = [0; 64];
     getrandom::fill(&mut key).map_err(std::io::Error::other).with_context(unusable)?;
-    write_private(&path, &key).with_context(unusable)?;
+    sampan_util::file::replace_private(&path, &key).with_context(unusable)?;
     Ok(key)
-}
-
-fn write_private(path: &Path, content: &[u8]) -> std::io::Result<()> {
-    let mut file = std::fs::File::options().create(true).write(true).truncate(true).mode(0o600).open(path)?;
-    file.write_all(content)?;
-    file.sync_all()
 }
 
 /// After a failed attempt to join removes its files, including the key.

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use sampan_kubelet::unsent_logs;
 use sampan_meter::Meter;
-use sampan_util::bounded;
 use sampan_util::file;
+use sampan_util::kept;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -173,8 +173,7 @@ pub(crate) enum Round {
 
 impl Worker {
     pub(crate) fn new(config: Config, options: Options, inbox: Arc<Inbox>, abort: CancellationToken) -> Self {
-        let stored = bounded::read_small(options.directory.join(STATE_FILE)).ok();
-        let state: State = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let state: State = kept::read_json(&options.directory.join(STATE_FILE)).unwrap_or_default();
         let share = options.daily_limit.and_then(|limit| usize::try_from(limit / 64).ok());
         let batch_size = share.map_or(LARGEST_BATCH, |share| share.clamp(SMALLEST_BATCH, LARGEST_BATCH));
         let active: Vec<Class> = Class::ALL.into_iter().filter(|class| inbox.exports(*class)).collect();
@@ -512,9 +511,7 @@ impl Worker {
         let mut usage = self.usage.clone();
         self.prepaid.iter().for_each(|(class, bytes)| usage.charge(*class, *bytes));
         let state = State { usage, cursors: self.logs.cursors.clone(), dropped: self.dropped.clone() };
-        let saved = serde_json::to_vec(&state)
-            .map_err(io::Error::other)
-            .and_then(|bytes| file::replace_private(&self.options.directory.join(STATE_FILE), &bytes));
+        let saved = kept::write_json(&self.options.directory.join(STATE_FILE), &state);
         if let Err(error) = &saved
             && self.reports.allows(Instant::now())
         {

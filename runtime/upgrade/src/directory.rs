@@ -16,8 +16,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use sampan_util::bounded;
 use sampan_util::file;
+use sampan_util::kept;
 use serde::de::DeserializeOwned;
 
 use crate::journal::{Journal, Upgrade};
@@ -103,7 +103,7 @@ impl Directory {
         match service {
             None => remove(&self.path.join(SERVICE)),
             Some(service) if self.service().as_ref() == Some(service) => Ok(()),
-            Some(service) => file::replace_private(&self.path.join(SERVICE), &serde_json::to_vec(service)?),
+            Some(service) => kept::write_json(&self.path.join(SERVICE), service),
         }
     }
 
@@ -137,7 +137,7 @@ impl Directory {
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
-        serde_json::from_slice(&bounded::read_small(self.path.join(name)).ok()?).ok()
+        kept::read_json(&self.path.join(name))
     }
 
     /// Sets space aside, so that the outcome can be recorded on a full disk.
@@ -147,7 +147,7 @@ impl Directory {
 
     /// Replaces the journal durably.
     pub(crate) fn write(&self, journal: &Journal) -> io::Result<()> {
-        let (path, content) = (self.path.join(JOURNAL), serde_json::to_vec(journal)?);
+        let (path, content) = (self.path.join(JOURNAL), kept::to_json(journal)?);
         file::replace_private(&path, &content).or_else(|_| {
             remove(&self.path.join(RESERVE))?;
             file::replace_private(&path, &content)

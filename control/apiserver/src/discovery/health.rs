@@ -17,6 +17,15 @@ use crate::stored::ROOT;
 /// How long a check may take.
 const DEADLINE: Duration = Duration::from_millis(1_500);
 
+/// A check that the server's process adds.
+#[derive(Clone)]
+pub struct HealthCheck {
+    /// Its name in responses.
+    pub name: &'static str,
+    /// Whether it passes. It must not block.
+    pub passes: std::sync::Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
     /// The server answers.
@@ -29,6 +38,8 @@ enum Check {
     Kms,
     /// The server is not shutting down.
     Shutdown,
+    /// The [`HealthCheck`] with this name passes.
+    Added(&'static str),
 }
 
 impl Check {
@@ -39,6 +50,7 @@ impl Check {
             Self::WatchCache => "watch-cache",
             Self::Kms => "kms-providers",
             Self::Shutdown => "shutdown",
+            Self::Added(name) => name,
         }
     }
 
@@ -48,12 +60,19 @@ impl Check {
     }
 
     /// The checks behind an endpoint: a server that is only behind or going down must not be killed.
-    fn of(endpoint: &str) -> &'static [Self] {
-        match endpoint {
-            "livez" => &[Self::Ping, Self::Store],
-            "readyz" => &[Self::Ping, Self::Store, Self::WatchCache, Self::Shutdown],
-            _ => &[Self::Ping, Self::Store, Self::WatchCache, Self::Kms],
+    fn of(endpoint: &str, state: &ServerState) -> Vec<Self> {
+        let mut checks = vec![Self::Ping, Self::Store];
+        if endpoint == "livez" {
+            return checks;
         }
+        checks.push(Self::WatchCache);
+        checks.extend(state.health_checks.iter().map(|check| Self::Added(check.name)));
+        if endpoint == "readyz" {
+            checks.push(Self::Shutdown);
+        } else if state.storage.kms_health().is_some() {
+            checks.push(Self::Kms);
+        }
+        checks
     }
 
     /// Runs the check. The error names the cause only if the store has lost its quorum; other causes are withheld.
@@ -72,7 +91,12 @@ impl Check {
                 Self::WatchCache => state.caches.wait_current().await.map(drop).map_err(|_| withheld()),
                 Self::Shutdown if state.shutdown.is_cancelled() => Err(withheld()),
                 Self::Kms if state.storage.kms_health() == Some(false) => Err(withheld()),
-                Self::Shutdown | Self::Kms => Ok(()),
+                Self::Added(name)
+                    if state.health_checks.iter().any(|check| check.name == name && !(check.passes)()) =>
+                {
+                    Err(withheld())
+                }
+                Self::Shutdown | Self::Kms | Self::Added(_) => Ok(()),
             }
         };
         tokio::time::timeout(DEADLINE, work).await.unwrap_or_else(|_| Err(withheld()))
@@ -83,9 +107,9 @@ impl Check {
 pub(super) async fn indicators(state: &ServerState) -> Response<Body> {
     let mut checks = Vec::new();
     for endpoint in ["healthz", "livez", "readyz"] {
-        checks.extend(Check::of(endpoint).iter().map(|check| (endpoint, *check)));
+        checks.extend(Check::of(endpoint, state).into_iter().map(|check| (endpoint, check)));
     }
-    checks.retain(|(_, check)| *check != Check::Kms || state.storage.kms_health().is_some());
+
     let running: Vec<_> = checks.iter().map(|(_, check)| check.run(state)).collect();
     let outcomes = futures::future::join_all(running).await;
     let mut text = Exposition::default();
@@ -98,8 +122,7 @@ pub(super) async fn indicators(state: &ServerState) -> Response<Body> {
 
 /// Answers a health endpoint, or one check of it.
 pub(super) async fn serve(call: &Call, endpoint: &str, rest: &[&str]) -> Result<Response<Body>, Status> {
-    let mut all = Check::of(endpoint).to_vec();
-    all.retain(|check| *check != Check::Kms || call.state.storage.kms_health().is_some());
+    let all = Check::of(endpoint, &call.state);
     let checks: Vec<Check> = match rest {
         [] => {
             let excluded: Vec<&str> = call.query.all("exclude").collect();

@@ -6,6 +6,8 @@ mod issuer;
 mod openapi;
 mod remote;
 
+pub use health::HealthCheck;
+
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 use sampan_api::scheme::Scheme;

@@ -30,6 +30,7 @@ use crate::auth::{Authorizer, BuiltInAuthorizer, NodeAuthorizer, Revocations, To
 use crate::cacher::{Caches, Limits};
 use crate::catalog::Catalog;
 use crate::definitions;
+use crate::discovery::HealthCheck;
 use crate::encryption::{self, EncryptionError, EncryptionSettings};
 use crate::flow::Flows;
 use crate::memory::Memory;
@@ -146,6 +147,8 @@ pub struct Config {
     pub page_data: Option<PageData>,
     /// More for `/metrics`, as Prometheus' text: whatever this crate does not know of the store.
     pub figures: Option<RenderMetrics>,
+    /// Further checks of `/readyz` and `/healthz`.
+    pub health_checks: Vec<HealthCheck>,
     /// Knows the machines whose keys are revoked: their requests are answered with 401, and their
     /// connections are closed.
     pub revocations: Option<Arc<dyn Revocations>>,
@@ -185,6 +188,7 @@ impl Config {
             pages: None,
             page_data: None,
             figures: None,
+            health_checks: Vec::new(),
             revocations: None,
             handover: None,
             service_ranges: Settings::default().service_ranges.all(),
@@ -276,6 +280,7 @@ impl ApiServer {
                 memory: Arc::new(Memory::new(config.budget)),
                 requests: metrics::RequestMetrics::default(),
                 figures: config.figures,
+                health_checks: config.health_checks,
                 revocations,
                 extension,
                 pages: config.pages,

@@ -494,11 +494,7 @@ fn read(path: &std::path::Path, seal: &Seal) -> Contents {
             },
         },
     };
-    tracing::warn!(
-        path = %path.display(),
-        why,
-        "the node's cache cannot be used: pods start when a server is connected"
-    );
+    sampan_util::kept::repaired(path, why);
     Contents::default()
 }
 

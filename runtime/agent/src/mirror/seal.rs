@@ -8,7 +8,7 @@ use std::path::Path;
 
 use chacha20poly1305::aead::{Aead, AeadInPlace, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
-use sampan_util::bounded;
+use sampan_util::kept;
 
 use crate::error::AgentError;
 use sampan_util::file;
@@ -46,13 +46,9 @@ impl Seal {
     /// Loads the key in `path`, or creates one if it is missing or damaged. A file that the old key sealed is then lost.
     pub(crate) fn load_or_create(path: &Path, node: &str) -> Result<Self, AgentError> {
         let failed = |source| AgentError::File { path: path.to_owned(), source };
-        let held = match bounded::read_small(path) {
-            Ok(key) => <[u8; 32]>::try_from(key)
-                .inspect_err(|_| tracing::warn!(path = %path.display(), "the key of the node's cache is damaged and is replaced"))
-                .ok(),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => return Err(failed(error)),
-        };
+        let held = kept::read(path).map_err(failed)?.and_then(|key| {
+            <[u8; 32]>::try_from(key).inspect_err(|_| kept::repaired(path, "it has the wrong length")).ok()
+        });
         let mut key = held.unwrap_or_default();
         if held.is_none() {
             getrandom::fill(&mut key).map_err(AgentError::Random)?;

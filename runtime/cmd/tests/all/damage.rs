@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{Api, ListParams};
+use sampan_util::kept;
 
 use crate::agents::{create, joining, node_ready, ready, until, words_and_keys};
 use crate::cluster::{client_of, is_ready};
@@ -38,7 +39,7 @@ impl Damage {
     }
 }
 
-fn files(directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = directory
         .read_dir()
         .unwrap()
@@ -48,14 +49,18 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     entries.flat_map(|(kind, path)| if kind.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// Damages a file, and returns the error of the machine, which must refuse to start. Then the file is put back.
+/// Damages a file and its second copy, and returns the error of the machine, which must refuse to start. Then both are put
+/// back.
 fn refusal(machine: &Machine, damage: Damage, name: &str) -> String {
     let path = machine.data_dir().join(name);
     let content = std::fs::read(&path).unwrap();
-    damage.apply(&path);
+    let copies: Vec<_> = [kept::copy_of(&path), path].into_iter().filter(|path| path.exists()).collect();
+    copies.iter().for_each(|copy| damage.apply(copy));
     let error = machine.refused();
     assert!(error.contains(name), "{damage:?}: {error}");
-    sampan_util::file::replace_private(&path, &content).unwrap();
+    for copy in copies {
+        sampan_util::file::replace_private(&copy, &content).unwrap();
+    }
     error
 }
 
@@ -85,9 +90,6 @@ async fn a_sole_server_needs_only_its_database() {
         assert!(refusal(&server, damage, "db/state.redb").contains("sampan snapshot restore"));
         assert!(refusal(&server, damage, "db/seal.keys").contains("put back a copy"));
     }
-    let segment = files(&server.data_dir().join("db/wal")).remove(0);
-    let segment = segment.strip_prefix(server.data_dir()).unwrap().to_str().unwrap();
-    assert!(refusal(&server, Damage::Emptied, segment).contains("sampan snapshot restore"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,6 +130,25 @@ async fn an_agent_needs_only_its_key() {
     agent.stop();
     for damage in Damage::ALL {
         assert!(refusal(&agent, damage, "tls/machine.key").contains("sampan node remove edge"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_several_servers_gets_a_damaged_database_back_from_the_others() {
+    let first = first(&[]).await;
+    let mut second = joined("s2", &first).await;
+    wait_for_voters(&first, 2).await;
+    for (name, directory) in [("log", "db/wal"), ("tables", "db/state.redb")] {
+        write(&second, name).await;
+        second.kill();
+        let directory = second.data_dir().join(directory);
+        let damaged = if directory.is_dir() { files(&directory) } else { vec![directory] };
+        damaged.iter().for_each(|file| Damage::Emptied.apply(file));
+        second.start().await;
+        assert!(reads(&second, name).await);
+        write(&second, &format!("after-{name}")).await;
+        let health = second.ok(&["health", "--wait"]);
+        assert!(health.contains("rebuilt from the others"), "{health}");
     }
 }
 

@@ -186,6 +186,10 @@ impl Machine {
         }
     }
 
+    pub(crate) fn has_ended(&mut self) -> bool {
+        self.process.as_mut().unwrap().try_wait().unwrap().is_some()
+    }
+
     async fn is_ready(&self) -> bool {
         let Ok(client) = client_of(&self.kubeconfig()).await else { return false };
         let request = http::Request::get("/readyz").body(Vec::new()).unwrap();

@@ -14,6 +14,7 @@ mod api;
 mod application;
 mod auto_restore;
 mod bundles;
+mod card;
 mod claims;
 mod clocks;
 mod cluster;

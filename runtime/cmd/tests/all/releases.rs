@@ -200,6 +200,11 @@ impl Site {
     }
 }
 
+fn ready_status(object: &Value) -> &Value {
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.find(|condition| condition["type"] == "Ready").map_or(&Value::Null, |ready| &ready["status"])
+}
+
 fn image_id(pod: &Value) -> &str {
     pod["status"]["containerStatuses"][0]["imageID"].as_str().unwrap()
 }
@@ -229,6 +234,32 @@ async fn a_release_that_crashes_is_rolled_back_with_its_image_and_versions_only_
     site.configure(json!({"minReady": "0s", "readyTimeout": "5m"})).await;
     assert_eq!(vendor.apply(&older, &data, &["--allow-downgrade", "--wait"]), None);
     assert_ne!(image_id(&site.runs("1").await), image_id(&before));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_kill_a_release_is_ready_only_when_its_node_confirms_it() {
+    let (vendor, mut server) = (Vendor::new(), first(&[]).await);
+    let mut agent = joining("edge", &server);
+    agent.spawn();
+    let site = Site(server.client().await);
+    node_ready(&site.0, &agent, "True").await;
+    site.configure(json!({"minReady": "0s"})).await;
+    assert_eq!(vendor.apply(&vendor.make("1", App::Works), &server.data_dir(), &["--wait"]), None);
+    let is_ready = |release: &Value| ready_status(release) == "True";
+    site.until(RELEASE, &is_ready).await;
+
+    agent.kill();
+    server.kill();
+    server.start().await;
+    assert_eq!(ready_status(&site.get(RELEASE).await), "False");
+    let health = server.run(&["health"]);
+    assert!(!health.status.success(), "{health:?}");
+    // The pod's status stays, so that a server's restart alone takes no pod out of its Services.
+    assert_eq!(ready_status(&site.get(PODS).await["items"][0]), "True");
+
+    agent.spawn();
+    site.until(RELEASE, &is_ready).await;
+    server.ok(&["health", "--wait"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

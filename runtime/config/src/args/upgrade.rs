@@ -86,6 +86,9 @@ pub struct HealthArgs {
     /// Count the machine as healthy even if some of its pods, or the workloads of a release, are not ready
     #[arg(long)]
     pub ignore_pods: bool,
+    /// Count the machine as healthy even if it has damaged files that could not be repaired
+    #[arg(long)]
+    pub ignore_damage: bool,
     #[command(flatten)]
     pub data: DataDirArgs,
 }

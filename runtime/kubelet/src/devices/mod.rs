@@ -19,7 +19,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::Mutex;
 use sampan_cri::{ContainerConfig, Device, Mount};
-use sampan_util::bounded;
+use sampan_util::kept;
 
 pub use self::error::{AssignError, DeviceError, PluginError};
 use self::grant::Granted;
@@ -49,10 +49,7 @@ pub struct Devices {
 impl Devices {
     /// Reads the assignments of the node's last run from `file`. Plugins' devices are unhealthy until they register.
     pub(crate) fn open(file: PathBuf, grants: &[Grant]) -> Self {
-        let mut table = read(&file).unwrap_or_else(|error| {
-            tracing::warn!(file = %file.display(), %error, "failed to read device assignments");
-            DeviceTable::default()
-        });
+        let mut table: DeviceTable = kept::read_json(&file).unwrap_or_default();
         table.devices.values_mut().flatten().for_each(|(_, healthy)| *healthy = false);
         let granted = grant::by_resource(grants);
         for path in granted.values().flat_map(BTreeMap::values).filter(|path| !path.exists()) {
@@ -142,15 +139,8 @@ impl Devices {
     }
 }
 
-fn read(file: &Path) -> io::Result<DeviceTable> {
-    match bounded::read_small(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(DeviceTable::default()),
-        text => Ok(serde_json::from_slice(&text?)?),
-    }
-}
-
 fn write(file: &Path, table: &DeviceTable) -> io::Result<()> {
-    sampan_util::file::replace_private(file, &serde_json::to_vec(table)?)
+    kept::write_json(file, table)
 }
 
 /// Adds a plugin's answer to a container's configuration. The container's own variables and mounts take precedence.

@@ -99,6 +99,21 @@ pub fn read_only(directory: &Path) -> Condition {
     Condition { type_: "ReadonlyFilesystem", is_true: true, reason: "FilesystemIsReadOnly", message }
 }
 
+/// The condition for damaged files that could not be repaired; `None` without any.
+pub fn data_damaged(findings: &[String]) -> Option<Condition> {
+    let (first, others) = findings.split_first()?;
+    let message = match others.len() {
+        0 => first.clone(),
+        count => format!("{first}; 'sampan health' on the node names {count} more"),
+    };
+    Some(Condition {
+        type_: "DataDamaged",
+        is_true: true,
+        reason: "FileCannotBeRepaired",
+        message: message.into(),
+    })
+}
+
 /// What it means that the disk of a directory is read-only.
 pub fn read_only_message(directory: &Path) -> String {
     format!(

@@ -283,6 +283,8 @@ impl NodeController {
         if disk == DiskState::ReadOnly {
             observed.insert(0, conditions::read_only(&config.data_dir));
         }
+        let damage = config.damage.as_ref().map(|findings| findings()).unwrap_or_default();
+        observed.splice(0..0, conditions::data_damaged(&damage));
         observed.splice(0..0, self.context.data_plan.lock().condition.clone());
         if let Some(problem) = config.stall.as_ref().and_then(|stall| stall()) {
             // The calls below might wait for what is stuck. A patch leaves the rest of the status as it is.

@@ -1,8 +1,6 @@
 //! The disk or memory usage of a directory.
 
-use std::fs;
 use std::iter::Sum;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use sampan_cri::ContainerRuntime;
@@ -32,18 +30,10 @@ impl Sum for DiskUsage {
 /// be removed meanwhile.
 pub fn disk_usage(directory: &Path) -> DiskUsage {
     let mut total = DiskUsage::default();
-    let mut todo = vec![directory.to_owned()];
-    while let Some(next) = todo.pop() {
-        let Ok(entries) = fs::read_dir(next) else { continue };
-        for entry in entries.flatten() {
-            let Ok(meta) = entry.metadata() else { continue };
-            total.inodes = total.inodes.saturating_add(1);
-            total.bytes = total.bytes.saturating_add(meta.blocks().saturating_mul(512).max(MIN_ENTRY_BYTES));
-            if meta.is_dir() {
-                todo.push(entry.path());
-            }
-        }
-    }
+    sampan_util::tree::walk(directory, &mut |entry| {
+        total.inodes = total.inodes.saturating_add(1);
+        total.bytes = total.bytes.saturating_add(entry.allocated.max(MIN_ENTRY_BYTES));
+    });
     total
 }
 
@@ -55,6 +45,8 @@ pub fn with_unlinked(directory: &Path, runtime: &dyn ContainerRuntime) -> DiskUs
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

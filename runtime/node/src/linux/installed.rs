@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use sampan_cri::{ContainerRuntime as _, RuntimeError};
 use sampan_linux::{Client, Config, LinuxRuntime, Rotation};
 use sampan_network::cni;
-use sampan_util::bounded;
+use sampan_util::kept;
 use serde::{Deserialize, Serialize};
 
 use sampan_base::error::{CommandError, WithContext};
@@ -43,14 +43,14 @@ pub(super) fn has_pods(data_dir: &Path) -> bool {
 impl Installed {
     /// The record in a data directory, if its node has ever used a runtime.
     pub fn read(data_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&bounded::read_small(directory(data_dir).join(RECORD)).ok()?).ok()
+        kept::read_json(&directory(data_dir).join(RECORD))
     }
 
     pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
         if Self::read(data_dir).as_ref() == Some(self) {
             return Ok(());
         }
-        sampan_util::file::replace_private(&directory(data_dir).join(RECORD), &serde_json::to_vec(self)?)
+        kept::write_json(&directory(data_dir).join(RECORD), self)
     }
 
     /// The same with each path converted, for another machine's root file system.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use sampan_join::{Enrollment, JoinError, JoinToken, Joined, UniqueName, enroll_as, joined, renew};
 use sampan_pki::MachineRole;
-use sampan_util::bounded;
+use sampan_util::{bounded, kept};
 
 use super::data_plan::JoinBackoff;
 use crate::machine;
@@ -34,7 +34,9 @@ pub(super) async fn join(
     })?;
     match (known, &settings.join) {
         (Some(known), _) => {
-            ensure_cluster_settings(check_identity(known, settings)?, settings, supervisor, backoff).await
+            let known = check_identity(known, settings)?;
+            known.keep_copies();
+            ensure_cluster_settings(known, settings, supervisor, backoff).await
         }
         (None, Some(join)) => enroll(settings, supervisor, backoff, join, &tls).await,
         (None, None) => Err(CommandError::new(
@@ -187,7 +189,9 @@ async fn attempt(
 fn record_token(tls: &Path, token: &str) -> Result<(), CommandError> {
     let path = tls.join(TOKEN_FILE);
     let id = token.parse::<JoinToken>().map(|token| token.id).unwrap_or_default();
-    std::fs::write(&path, id).with_context(|| format!("{} cannot be written", path.display()))
+    std::fs::write(&path, &id).with_context(|| format!("{} cannot be written", path.display()))?;
+    kept::keep_with_copy(&path, id.as_bytes());
+    Ok(())
 }
 
 /// Called after this machine was removed from its cluster. If a new token is given, deletes the machine's old
@@ -196,7 +200,10 @@ pub(super) fn forget_removed(settings: &AgentSettings, why: &str) -> Result<(), 
     let data_dir = &settings.node.data_dir;
     let tls = data_dir.join("tls");
     let given = settings.join.as_ref().and_then(|join| join.token.as_deref());
-    let used = bounded::read_small_string(tls.join(TOKEN_FILE)).ok();
+    let path = tls.join(TOKEN_FILE);
+    let [used, copy] = [&path, &kept::copy_of(&path)].map(|path| bounded::read_small_string(path).ok());
+    // A wrong bit in one of the two files must not make the old token look new.
+    let used = [used, copy].into_iter().flatten().min_by_key(|used| is_new(given, Some(used)));
     if !is_new(given, used.as_deref()) {
         let old = if used.is_none() {
             "; it joined as an older version, and needs an empty --data-dir, too"

@@ -22,7 +22,6 @@ use super::open_error::explain;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
 use sampan_config::snapshot_text;
-use sampan_process::standalone;
 
 /// The snapshot that the store keeps beside its data.
 pub(crate) const LAST_GOOD: &str = "db/last-good.snapshot";
@@ -64,14 +63,13 @@ impl fmt::Display for Restore {
 }
 
 fn read(data_dir: &Path) -> Option<Restore> {
-    serde_json::from_slice(&bounded::read_small(data_dir.join(RECORD)).ok()?).ok()
+    sampan_util::kept::read_json(&data_dir.join(RECORD))
 }
 
 fn write(data_dir: &Path, restore: &Restore) -> Result<(), CommandError> {
     let (path, cannot) =
         (data_dir.join(RECORD), || format!("failed to write {RECORD} in {}", data_dir.display()));
-    sampan_util::file::replace_private(&path, &serde_json::to_vec(restore).with_context(cannot)?)
-        .with_context(cannot)
+    sampan_util::kept::write_json(&path, restore).with_context(cannot)
 }
 
 /// The file that exists only while a server has no other members; see [`RaftConfig::sole_marker`].
@@ -96,14 +94,6 @@ pub(crate) fn abandon(data_dir: &Path) {
         if let Err(error) = std::fs::remove_file(&path).and_then(|()| sampan_util::file::sync_parent(&path)) {
             tracing::warn!(%error, path = %path.display(), "failed to remove the record of an incomplete restore");
         }
-    }
-}
-
-/// Restarts a sole server that has met damage while it ran: the start verifies it, and restores it if necessary.
-pub(crate) fn restart(data_dir: &Path) {
-    if standalone::installed().is_some() && !standalone::is_restarting() && sole_marker(data_dir).exists() {
-        tracing::error!("the database is damaged; restarting to restore it");
-        standalone::restart();
     }
 }
 

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use sampan_backup::KeyFiles;
-use sampan_util::bounded;
 use sampan_util::file;
+use sampan_util::{bounded, kept};
 
 use sampan_base::data_dir::{REPLACED_PREFIX, RESTORING_DIR};
 use sampan_base::error::{CommandError, WithContext};
@@ -34,11 +34,32 @@ const UNFINISHED: &str = "restore-unfinished";
 /// The file with the database's keys: it is in `tls/` if this server got them when it joined.
 pub(crate) fn sealing_keys(data_dir: &Path) -> PathBuf {
     let joined = data_dir.join("tls").join(SEALING);
-    if joined.exists() { joined } else { data_dir.join("db").join(SEALING) }
+    if joined.exists() || kept::copy_of(&joined).exists() {
+        joined
+    } else {
+        data_dir.join("db").join(SEALING)
+    }
 }
 
-/// Reads all files; missing ones are left out.
+/// Reads all files for a snapshot; missing ones are left out. Fails if one differs from its second copy: only a start can
+/// tell which of the two is damaged.
 pub fn read(data_dir: &Path) -> std::io::Result<KeyFiles> {
+    for path in IN_TLS.iter().map(|name| data_dir.join("tls").join(name)).chain([sealing_keys(data_dir)]) {
+        if let Ok(copy) = bounded::read_small(kept::copy_of(&path))
+            && bounded::read_small(&path).ok() != Some(copy)
+        {
+            let why = format!(
+                "{} differs from its second copy; restart the server, which repairs it",
+                path.display()
+            );
+            return Err(std::io::Error::other(why));
+        }
+    }
+    read_unchecked(data_dir)
+}
+
+/// Reads all files; missing ones, and those that the medium cannot return, are left out.
+fn read_unchecked(data_dir: &Path) -> std::io::Result<KeyFiles> {
     let tls = data_dir.join("tls");
     let mut files = Vec::new();
     for (name, path) in IN_TLS
@@ -46,10 +67,8 @@ pub fn read(data_dir: &Path) -> std::io::Result<KeyFiles> {
         .map(|name| (*name, tls.join(name)))
         .chain(std::iter::once((SEALING, sealing_keys(data_dir))))
     {
-        match bounded::read_small_string(path) {
-            Ok(text) => files.push((name.to_owned(), text)),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
+        if let Some(content) = kept::read(&path)? {
+            files.push((name.to_owned(), String::from_utf8_lossy(&content).into_owned()));
         }
     }
     Ok(KeyFiles::new(files))
@@ -72,7 +91,9 @@ fn compare(held: &KeyFiles, wanted: &KeyFiles) -> KeyComparison {
     for (name, text) in wanted.iter() {
         match of(name) {
             None => lacks = true,
-            Some(held) if held == text || (name == SEALING && contains_all(held, text)) => {}
+            // Only later versions add a checksum, which is white space.
+            Some(held)
+                if held.trim_end() == text.trim_end() || (name == SEALING && contains_all(held, text)) => {}
             Some(_) => return KeyComparison::Different(name.to_owned()),
         }
     }
@@ -102,7 +123,7 @@ pub fn restore(
             "the snapshot contains the key {name:?}, which this version does not know; use the newer sampan that saved it"
         )));
     }
-    let held = read(data_dir).with_context(unusable)?;
+    let held = read_unchecked(data_dir).with_context(unusable)?;
     match (compare(&held, wanted), on_other) {
         (KeyComparison::Same, _) => Ok(String::new()),
         (KeyComparison::Different(_), Some(OnOtherKeys::Keep)) => {

@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::admin_access::AdminAccess;
 use super::group::{self, Directory, Group};
 use super::peers::{OtherServers, OverTcp};
 use super::setup::{Machines, ServerSetup};
@@ -42,6 +43,7 @@ const ADDRESS_RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct ControlPlane {
     pub(super) api: ApiServer,
     pub(super) join: Option<JoinService>,
+    pub(super) admin_access: AdminAccess,
 }
 
 impl ControlPlane {
@@ -60,6 +62,8 @@ impl ControlPlane {
         let mut config =
             sampan_apiserver::Config::new(setup.storage(), Arc::clone(&setup.pki), advertised().to_string());
         configure(&mut config, settings, setup, advertised.clone(), &leading);
+        let admin_access = AdminAccess::default();
+        config.health_checks = vec![super::store::health_check(&setup.store), admin_access.health_check()];
         let revocations = super::revocations::start(components, setup).await?;
         let (mut join, mut tunnels) = (None, None);
         let site_gate = super::releases::SiteGate::default();
@@ -95,6 +99,7 @@ impl ControlPlane {
             );
             drop(machines.tunnels.set(tunnels));
         }
+        super::releases::doubt_after_restart(&api).await;
         drop(setup.waiting.lock().take());
         serve(components, &api, listener);
         start_machine_tasks(components, settings, setup, join.clone(), port);
@@ -115,7 +120,7 @@ impl ControlPlane {
         super::last_good::start(components, settings, &api, &setup.store);
         snapshots::start(components, settings, setup, leading)?;
         etcd::start(components, settings, setup, &api).await?;
-        Ok(Self { api, join })
+        Ok(Self { api, join, admin_access })
     }
 }
 

@@ -10,7 +10,6 @@ use sampan_util::bounded;
 use serde::{Deserialize, Serialize};
 
 use sampan_base::error::{CommandError, WithContext};
-use sampan_base::text_file::replace;
 
 const FILE: &str = "forced.json";
 /// A file that every database has.
@@ -61,7 +60,7 @@ impl ForceNewCluster {
         let note = match bounded::read_small(&file) {
             // Without the option, the note is only removed.
             _ if !asked => None,
-            Ok(text) => serde_json::from_slice::<ForceRecord>(&text)
+            Ok(text) => sampan_util::kept::from_json::<ForceRecord>(&text)
                 .map(Some)
                 .with_context(|| format!("{}; remove it to force a new cluster again", unusable()))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -114,13 +113,8 @@ impl ForceNewCluster {
 
 fn write(file: &Path, cluster: Option<&str>) -> std::io::Result<()> {
     let note = ForceRecord { at: Timestamp::now(), cluster: cluster.map(str::to_owned) };
-    replace(file, &serde_json::to_string(&note)?, 0o600)?;
     // The note is synced, so that a power failure cannot cause a second run.
-    std::fs::File::open(file)?.sync_all()?;
-    match file.parent() {
-        Some(directory) => std::fs::File::open(directory)?.sync_all(),
-        None => Ok(()),
-    }
+    sampan_util::kept::write_json(file, &note)
 }
 
 #[cfg(test)]

@@ -42,7 +42,9 @@ impl TokenKey {
             return Ok(());
         }
         let path = tls.join(TOKEN_KEY_FILE);
-        std::fs::remove_file(&path).with_context(|| format!("{} cannot be removed", path.display()))?;
+        for file in [sampan_util::kept::copy_of(&path), path.clone()].iter().filter(|file| file.exists()) {
+            std::fs::remove_file(file).with_context(|| format!("{} cannot be removed", file.display()))?;
+        }
         Err(CommandError::new(format!(
             "{} is missing or damaged, and all servers need the same one; copy it from another server",
             path.display()

@@ -4,6 +4,7 @@
 //! [`setup`] determines this machine's identity and opens its store; [`control_plane`] starts the
 //! control plane; this file calls them in order.
 
+mod admin_access;
 mod announce;
 mod api_service;
 pub mod auto_restore;
@@ -138,6 +139,7 @@ async fn serve(context: Context<'_>) -> Result<ExitCode, CommandError> {
     let outcome = tokio::select! {
         outcome = serve_on(context, &setup, node, (listener, port), &mut stop) => outcome,
         never = disk::follow(&settings.node.data_dir, || setup.store.is_read_only(), needs_stand_in) => never,
+        never = store::restart_after_failure(&setup.store) => never,
     };
     // A component may have ended with the store before the disk was checked again. After a signal, this does nothing.
     if setup.store.is_read_only() && needs_stand_in() && sampan_process::standalone::installed().is_some() {
@@ -187,6 +189,7 @@ async fn serve_on(
             error = setup.removed() => Err(error),
             error = node.failed() => Err(error),
             error = while_ready(context, &api) => Err(error),
+            error = store::failure_without_restart(&setup.store) => Err(error),
             name = components.failed() => {
                 tracing::error!(component = name, "component ended unexpectedly; stopping");
                 Ok(ExitCode::FAILURE)
@@ -248,5 +251,6 @@ async fn attach(
     let url = names::url(settings, port);
     kubeconfig_file::write(settings, &url, &setup.pki.admin_kubeconfig(&url))?;
     kubeconfig_file::keep_current(settings, &url, &setup.pki);
+    control_plane.admin_access.start(components, settings, &process.health, &setup.pki, &url);
     announce::ready(settings, &process.supervisor, extension, &url, control_plane.join.as_ref()).await
 }

@@ -14,7 +14,8 @@ fn newer_format(found: Level, known: Level) -> String {
             "its cluster has changed to level {found}, which cannot be reverted: leave out --emulated-version"
         );
     }
-    "use the newer sampan that wrote it".to_owned()
+    "use the newer sampan that wrote it; if none has run here, db/format is damaged: remove that file"
+        .to_owned()
 }
 
 /// A message in one line that says why the store cannot be opened, and how to correct it.

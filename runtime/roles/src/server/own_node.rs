@@ -8,7 +8,7 @@ use std::time::Duration;
 use sampan_agent::NodeRouter;
 use sampan_apiserver::LocalService;
 use sampan_join::NODE_INDEX;
-use sampan_util::bounded;
+use sampan_util::kept;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -244,12 +244,11 @@ fn store_ranges(file: &Path, ranges: &NodeRanges) -> std::io::Result<()> {
     };
     let mut map = cidrs.to_map();
     map.insert(NODE_INDEX.to_owned(), ranges.index.to_string());
-    replace(file, &serde_json::to_string(&map)?, 0o600)
+    replace(file, &String::from_utf8_lossy(&kept::to_json(&map)?), 0o600)
 }
 
 pub(super) fn stored_ranges(file: &Path, port: u16) -> Option<NodeRanges> {
-    let text = bounded::read_small(file).ok()?;
-    let map: BTreeMap<String, String> = serde_json::from_slice(&text).ok()?;
+    let map: BTreeMap<String, String> = kept::read_json(file)?;
     let cidrs = ClusterCidrs::from_map(&map)?;
     Some(NodeRanges {
         cluster_cidr: cidrs.cluster_cidr,

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, Extension};
 use axum::http::StatusCode;
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::api::ListParams;
 use sampan_apiserver::{ApiServer, SITE_VERSIONS_PATH, UserInfo};
 use sampan_meter::Meter;
 use sampan_releases::{Grants, Machine, controller, intake, restore};
@@ -16,6 +18,8 @@ use sampan_process::leading::while_leading;
 
 /// These components stop at once: their work can be interrupted at any point.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+const DOUBT_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn client(api: &ApiServer) -> kube::Client {
     kube::Client::new(api.service(UserInfo::admin("sampan:releases")), "default")
@@ -47,6 +51,19 @@ pub(crate) fn start(
             }
         })
     });
+}
+
+/// Marks the releases as unconfirmed if no server has run until now. Nodes' leases tell: only the servers' memories have them.
+pub(crate) async fn doubt_after_restart(api: &ApiServer) {
+    let leases = kube::Api::<Lease>::namespaced(client(api), "kube-node-lease");
+    let doubt = async {
+        let listed = leases.list(&ListParams::default().limit(1)).await;
+        if listed.is_ok_and(|leases| leases.items.is_empty()) {
+            sampan_releases::confirm::doubt_all(client(api)).await;
+        }
+    };
+    // A webhook may hold up the writes, and its pod may need this server to start.
+    drop(tokio::time::timeout(DOUBT_TIMEOUT, Box::pin(doubt)).await);
 }
 
 /// Lets nodes download from a server what releases need there.

@@ -259,7 +259,7 @@ impl StoreOpener<'_> {
         start: Start,
         peers: Arc<dyn Peers>,
     ) -> Result<Arc<RaftStore>, CommandError> {
-        Box::pin(store::open(self.settings, config, start, peers)).await
+        Box::pin(store::open(self.settings, self.process, config, start, peers)).await
     }
 
     /// `sampan dev`: a store without other members.
@@ -272,6 +272,7 @@ impl StoreOpener<'_> {
         }
         let key = MachineKey::load_or_create(tls)
             .with_context(|| "this machine's key cannot be used".to_owned())?;
+        sampan_util::kept::keep_with_copy(&tls.join(sampan_join::KEY_FILE), key.pem().as_bytes());
         let config = self.config(key.id(), None);
         let store = self.open(config, Start::Bootstrap, Arc::new(NoPeers)).await?;
         node_name::store(tls, &self.settings.node.name)?;
@@ -282,6 +283,7 @@ impl StoreOpener<'_> {
     async fn open_replicated(self, tls: &Path, force: bool) -> Result<ServerSetup, CommandError> {
         let joined = prepare_server(tls, &self.pki, &self.settings.node.name, &ROLES)
             .with_context(|| "failed to create this machine's certificates".to_owned())?;
+        joined.keep_copies();
         let forced = ForceNewCluster::begin(&self.settings.node.data_dir, force)?;
         let start = match (forced.is_forcing(), joined.servers.is_empty()) {
             (true, _) => Start::ForceNew,

@@ -5,10 +5,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use sampan_process::running::RunningServices;
+use sampan_process::standalone;
 use sampan_raft::{OpenError, Peers, RaftConfig, RaftStore, Start};
 use sampan_store::{Compare, DurableConfig, Level, Machine, Op, Revision, Txn, Urgency};
+use sampan_store::{LostWrites, StorageError};
 use sampan_upgrade::Directory;
-use sampan_util::bounded;
+use sampan_util::{bounded, kept};
 use tokio::io::AsyncRead;
 
 use super::open_error::explain;
@@ -39,6 +43,9 @@ const STATUSES: [&str; 4] = [
 /// A volume's directory is removed only after the volume has been marked as released.
 const VOLUMES: &str = "/registry/core/persistentvolumes/";
 
+/// The leases of operators. Those of nodes are volatile.
+const LEASES: &str = "/registry/coordination.k8s.io/leases/";
+
 /// What a transaction may use of a full disk's last space.
 fn urgency(txn: &Txn) -> Urgency {
     const DELETED: &[u8] = b"\"deletionTimestamp\":";
@@ -62,6 +69,8 @@ fn urgency(txn: &Txn) -> Urgency {
     } else if key.starts_with(VOLUMES.as_bytes()) || value.windows(DELETED.len()).any(|part| part == DELETED)
     {
         Urgency::Cleanup
+    } else if key.starts_with(LEASES.as_bytes()) {
+        Urgency::Renewal
     } else if STATUSES.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
         Urgency::Status
     } else {
@@ -81,10 +90,11 @@ pub fn config(data_dir: &Path) -> DurableConfig {
     config
 }
 
-/// Opens a server's store. It holds the cluster's level while this server's upgrade is undecided, and restores a
-/// damaged database if the settings allow that.
+/// Opens a server's store. It holds the cluster's level while this server's upgrade is undecided. A damaged database is
+/// rebuilt from the other servers, or restored if the settings allow that.
 pub(crate) async fn open(
     settings: &Settings,
+    process: &RunningServices,
     mut config: RaftConfig,
     start: Start,
     peers: Arc<dyn Peers>,
@@ -97,25 +107,108 @@ pub(crate) async fn open(
     let is_held = config.held_level.is_some();
     // What a version on trial takes for damage may be its own fault, which a rollback mends without losing writes.
     let may_restore = settings.snapshots.snapshot_auto_restore && !is_held;
-    if may_restore {
-        let data_dir = data_dir.clone();
-        config.store.on_damage = Some(Arc::new(move || auto_restore::restart(&data_dir)));
+    let is_sole = auto_restore::sole_marker(data_dir).exists();
+    if (is_sole || start == Start::ForceNew) && !is_held {
+        config.store.lost_writes = LostWrites::Accept;
     }
+    let own_dir = data_dir.clone();
+    config.store.on_damage = Some(Arc::new(move |error| on_damaged_tables(&own_dir, may_restore, error)));
     if may_restore && let Some(damage) = auto_restore::interrupted(data_dir) {
         return Box::pin(auto_restore::restore(settings, config, peers, damage)).await;
     }
     let store = match RaftStore::open(config.clone(), start, Arc::clone(&peers)).await {
-        Err(OpenError::Store(sampan_store::OpenError::Corrupt { path, why, .. })) if may_restore => {
+        Ok(store) => store,
+        Err(error) => {
+            let OpenError::Store(sampan_store::OpenError::Corrupt { path, why, .. }) = &error else {
+                return Err(explain(error, data_dir));
+            };
             let damage = format!("{} is damaged: {why}", path.display());
-            return Box::pin(auto_restore::restore(settings, config, peers, damage)).await;
+            if !is_sole && !is_held && start != Start::ForceNew {
+                let rebuilt =
+                    Box::pin(rebuild_from_others(process, config.clone(), Arc::clone(&peers), &damage)).await;
+                if let Some(store) = rebuilt.map_err(|error| explain(error, data_dir))? {
+                    kept::repaired(path, why);
+                    return Ok(store);
+                }
+            }
+            if may_restore {
+                return Box::pin(auto_restore::restore(settings, config, peers, damage)).await;
+            }
+            return Err(explain(error, data_dir));
         }
-        opened => opened.map_err(|error| explain(error, data_dir))?,
     };
     auto_restore::abandon(data_dir);
     if is_held {
         sampan_util::spawn(release_level(upgrades, Arc::downgrade(&store)));
     }
     Ok(store)
+}
+
+/// Rebuilds a damaged database from the other servers, and says meanwhile which ones it waits for.
+async fn rebuild_from_others(
+    process: &RunningServices,
+    config: RaftConfig,
+    peers: Arc<dyn Peers>,
+    damage: &str,
+) -> Result<Option<Arc<RaftStore>>, OpenError> {
+    let (dir, logged) = (config.store.dir.clone(), Mutex::new(String::new()));
+    let waiting = |silent: &[&str]| {
+        let message = format!(
+            "{damage}; it is rebuilt when these servers respond: {}. If they are lost, restore a snapshot, or start an \
+             intact server with --force-new-cluster",
+            silent.join(", ")
+        );
+        if std::mem::replace(&mut *logged.lock(), message.clone()) != message {
+            process.supervisor.waiting(&message);
+            // The rebuild changes the directory, which ends the finding.
+            kept::lost_as(&dir, message);
+        }
+    };
+    RaftStore::rebuild_from_others(config, peers, &waiting).await
+}
+
+/// Responds to tables that are found damaged or unreadable while the server runs.
+fn on_damaged_tables(data_dir: &Path, may_restore: bool, error: &StorageError) {
+    let why = sampan_util::error::chain(error);
+    // After a read has failed, the tables refuse all others until they are opened again. A sole server that has only met a
+    // damaged record goes on with the rest: its next start would stop its pods too.
+    let has_cure =
+        may_restore || !auto_restore::sole_marker(data_dir).exists() || matches!(error, StorageError::Io(_));
+    if !has_cure || standalone::installed().is_none() {
+        let tables = data_dir.join("db/state.redb");
+        // The file changes with each checkpoint, and the finding must stand until the next start.
+        kept::lost_as(&data_dir.join("db/lock"), kept::describe_loss(&tables, why));
+    } else if !standalone::is_restarting() {
+        tracing::error!(why, "the database is damaged; restarting to repair it");
+        standalone::restart();
+    }
+}
+
+/// Restarts the service when its store has failed: the start reads from the device what is really there. Never returns.
+pub(super) async fn restart_after_failure<T>(store: &RaftStore) -> T {
+    let why = store.failed().await;
+    // On a read-only disk, `disk::follow` decides.
+    if standalone::installed().is_some() && !store.is_read_only() {
+        tracing::error!(why, "the database has failed; restarting to open it again");
+        standalone::restart();
+    }
+    std::future::pending().await
+}
+
+/// The error with which a process that cannot restart itself ends when its store has failed.
+pub(super) async fn failure_without_restart(store: &RaftStore) -> CommandError {
+    let why = store.failed().await;
+    if standalone::installed().is_some() || store.is_read_only() {
+        std::future::pending::<()>().await;
+    }
+    CommandError::new(format!("the database has failed: {why}; the next start opens it again"))
+}
+
+/// The check of `/readyz` that the last write has succeeded.
+pub(super) fn health_check(store: &Arc<RaftStore>) -> sampan_apiserver::HealthCheck {
+    let store = Arc::downgrade(store);
+    let passes = Arc::new(move || store.upgrade().is_some_and(|store| store.write_error().is_none()));
+    sampan_apiserver::HealthCheck { name: "store-writes", passes }
 }
 
 /// Lets the cluster's level rise once this server's upgrade is confirmed.

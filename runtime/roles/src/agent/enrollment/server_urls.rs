@@ -7,7 +7,7 @@ use std::sync::Arc;
 use sampan_agent::LinkState;
 use sampan_http::proxy::Proxies;
 use sampan_transport::ProxyRoute;
-use sampan_util::bounded;
+use sampan_util::kept;
 
 use sampan_config::settings::AgentSettings;
 
@@ -22,7 +22,10 @@ pub(super) fn candidates(url: &str) -> Vec<String> {
 
 /// Returns the URLs of `--server`, or else those of an earlier start. The machine must have joined.
 pub(crate) fn remember(settings: &AgentSettings) -> Vec<String> {
-    let text = bounded::read_small_string(settings.node.data_dir.join(FILE)).unwrap_or_default();
+    let path = settings.node.data_dir.join(FILE);
+    let file = kept::read(&path).ok().flatten().unwrap_or_default();
+    let content = kept::verified(&file).inspect_err(|error| kept::repaired(&path, error)).unwrap_or_default();
+    let text = String::from_utf8_lossy(content);
     // Without its line feed, a line was truncated.
     let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
     let stored: Vec<String> = lines.filter(|line| line.starts_with("https://")).map(str::to_owned).collect();
@@ -38,8 +41,8 @@ pub(crate) fn remember(settings: &AgentSettings) -> Vec<String> {
 /// Stores the URLs for later starts.
 pub(super) fn store(data_dir: &Path, urls: &[String]) {
     let path = data_dir.join(FILE);
-    if let Err(error) = sampan_util::file::replace_private(&path, format!("{}\n", urls.join("\n")).as_bytes())
-    {
+    let content = kept::with_checksum(format!("{}\n", urls.join("\n")).as_bytes());
+    if let Err(error) = sampan_util::file::replace_private(&path, &content) {
         tracing::warn!(%error, path = %path.display(), "failed to store the server's URL; later starts may need --server");
     }
 }

@@ -14,8 +14,8 @@ use std::time::Duration;
 use sampan_apiserver::{ApiServer, UserInfo};
 use sampan_raft::RaftStore;
 use sampan_releases::Inbox;
-use sampan_util::bounded;
 use sampan_util::error::chain;
+use sampan_util::kept;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -66,6 +66,7 @@ struct SnapshotKeeper {
 
 impl SnapshotKeeper {
     async fn follow(self: &Arc<Self>, mut observed: watch::Receiver<Observed>) {
+        Box::pin(self.check()).await;
         let (origin, mut pace, mut due) = (Instant::now(), Pace::default(), None);
         loop {
             tokio::select! {
@@ -84,6 +85,21 @@ impl SnapshotKeeper {
                     due = written.is_none().then(|| Instant::now() + RETRY);
                 }
             }
+        }
+    }
+
+    /// Writes the last good snapshot again if it is damaged. Otherwise that would only show when it is needed.
+    async fn check(&self) {
+        let path = self.data_dir.join(LAST_GOOD);
+        if !path.exists() {
+            return;
+        }
+        let Ok(location) = sampan_backup::Location::file(&path) else { return };
+        let Err(error) = sampan_backup::status(&location, None).await else { return };
+        kept::repaired(&path, chain(&error));
+        let store = Arc::clone(&self.store);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.renew_last_good()).await {
+            tracing::warn!(error = chain(&error), "failed to write the last good snapshot again");
         }
     }
 
@@ -127,10 +143,10 @@ impl SnapshotKeeper {
         ledger.covered = covered.unwrap_or(ledger.covered);
         if ledger != before {
             let failed = || format!("failed to write {LEDGER}");
-            let content = serde_json::to_vec(&ledger).with_context(failed)?;
+
             let path = self.data_dir.join(LEDGER);
             path.parent().map_or(Ok(()), sampan_util::file::make_private_dir).with_context(failed)?;
-            sampan_util::file::replace_private(&path, &content).with_context(failed)?;
+            kept::write_json(&path, &ledger).with_context(failed)?;
         }
         let held: BTreeSet<String> = ledger.held();
         Inbox::new(&self.data_dir)
@@ -140,8 +156,7 @@ impl SnapshotKeeper {
 
     /// The ledger; a damaged one counts as empty.
     fn ledger(&self) -> Ledger {
-        let content = bounded::read_small(self.data_dir.join(LEDGER)).unwrap_or_default();
-        serde_json::from_slice(&content).unwrap_or_default()
+        kept::read_json(&self.data_dir.join(LEDGER)).unwrap_or_default()
     }
 
     /// The snapshots on this machine, in the order in which they keep their bundles: the scheduled ones last, and of those
