@@ -216,7 +216,7 @@ impl Broker {
             ("log_write_errors_total", "Failed writes.", log.statistics.write_errors),
             (
                 "log_damaged_records_total",
-                "Damaged or incomplete records that were skipped.",
+                "Records that were damaged, unreadable or missing.",
                 log.statistics.damaged,
             ),
             ("max_packet_bytes", "The largest packet that the broker accepts.", self.max_packet_bytes as u64),

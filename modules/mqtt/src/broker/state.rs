@@ -288,15 +288,19 @@ impl Owner for State {
     }
 
     fn snapshot(&self, write: &mut dyn FnMut(&Record<'_>)) {
-        let sessions = |write: &mut dyn FnMut(&Record<'_>)| {
-            let durable = self.sessions.iter().filter(|(_, session)| session.is_durable());
-            durable.for_each(|(id, _)| self.session_records(*id, write));
-        };
-        sessions(write);
+        self.sessions(write);
         for message in self.retained.values().filter(|message| !message.topic.starts_with("$SYS/")) {
             write(&Record::Message { message, targets: &[], is_retained: true, receipt: None });
         }
         // A second copy, because one damaged record of a session would otherwise lose all its messages.
-        sessions(write);
+        self.sessions(write);
+    }
+
+    fn sessions(&self, write: &mut dyn FnMut(&Record<'_>)) {
+        for (id, session) in &self.sessions {
+            if session.is_durable() {
+                self.session_records(*id, write);
+            }
+        }
     }
 }

@@ -9,8 +9,8 @@ use wasip2::filesystem::types::{Descriptor, DescriptorFlags, ErrorCode, OpenFlag
 
 use crate::store::Disk;
 
-/// The active segment, one that is read, and one more.
-const OPEN_FILES: usize = 3;
+/// The active segment, the witness, one segment that is read, and one more.
+const OPEN_FILES: usize = 4;
 
 pub struct Directory {
     path: PathBuf,
@@ -28,6 +28,11 @@ fn failure(code: ErrorCode) -> io::Error {
         ErrorCode::Io => io::Error::new(ErrorKind::InvalidData, "input/output error"),
         other => io::Error::other(other.name().replace('-', " ")),
     }
+}
+
+fn failure_of(name: &str, code: ErrorCode) -> io::Error {
+    let error = failure(code);
+    io::Error::new(error.kind(), format!("{name}: {error}"))
 }
 
 impl Directory {
@@ -62,7 +67,7 @@ impl Directory {
                     Err(ErrorCode::ReadOnly) if creation.is_empty() => open(DescriptorFlags::READ),
                     other => other,
                 };
-                (name.to_owned(), file.map_err(failure)?)
+                (name.to_owned(), file.map_err(|code| failure_of(name, code))?)
             }
         };
         self.files.push(file);
@@ -75,12 +80,17 @@ impl Disk for Directory {
         let mut all = Vec::new();
         for entry in self.path.read_dir()? {
             let Ok(name) = entry?.file_name().into_string() else { continue };
-            all.extend(
-                self.descriptor
-                    .stat_at(PathFlags::empty(), &name)
-                    .map(|stat| Some((name, stat.size)))
-                    .or_else(|code| if code == ErrorCode::NoEntry { Ok(None) } else { Err(failure(code)) })?,
-            );
+            let stat = || self.descriptor.stat_at(PathFlags::empty(), &name);
+            match stat().or_else(|_| stat()) {
+                Ok(stat) => all.push((name, stat.size)),
+                Err(ErrorCode::NoEntry) => {}
+                Err(ErrorCode::Io) => {
+                    // One file must not keep the others from being read. The witness tells what it held.
+                    log::error!("{name} is unreadable, so its content is lost; check the disk");
+                    all.push((name, 0));
+                }
+                Err(code) => return Err(failure_of(&name, code)),
+            }
         }
         Ok(all)
     }
@@ -95,8 +105,9 @@ impl Disk for Directory {
     fn read(&mut self, name: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let (file, mut bytes) = (self.file(name, OpenFlags::empty())?, Vec::new());
         while bytes.len() < length {
-            let (part, _) =
-                file.read((length - bytes.len()) as u64, offset + bytes.len() as u64).map_err(failure)?;
+            let (part, _) = file
+                .read((length - bytes.len()) as u64, offset + bytes.len() as u64)
+                .map_err(|code| failure_of(name, code))?;
             match (part.is_empty(), bytes.is_empty()) {
                 (true, _) => break,
                 (false, true) => bytes = part,
@@ -109,7 +120,7 @@ impl Disk for Directory {
     fn write(&mut self, name: &str, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
         let file = self.file(name, OpenFlags::CREATE)?;
         while !bytes.is_empty() {
-            let count = file.write(bytes, offset).map_err(failure)?;
+            let count = file.write(bytes, offset).map_err(|code| failure_of(name, code))?;
             bytes.split_off(..count as usize).filter(|_| count > 0).ok_or(ErrorKind::WriteZero)?;
             offset += count;
         }
@@ -117,7 +128,7 @@ impl Disk for Directory {
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
-        self.file(name, OpenFlags::empty())?.sync_data().map_err(failure)
+        self.file(name, OpenFlags::empty())?.sync_data().map_err(|code| failure_of(name, code))
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {

@@ -75,6 +75,7 @@ impl Log {
         let is_done = self.has_pending() && !self.needs_commit() && self.open_deliveries().next().is_none();
         if is_done {
             (self.pending, self.deferred) = Default::default();
+            self.pending_messages = 0;
         }
         is_done
     }

@@ -5,18 +5,23 @@
 
 use std::io::{self, ErrorKind};
 
+use super::sessions::SESSIONS;
 use super::{Disk, Location, PAGE_BYTES};
 
 pub(super) const HEADER_BYTES: usize = 12;
 const BLOCK_BYTES: usize = 32 << 10;
 const CACHE_BYTES: usize = 160 << 10;
 const CACHE_BLOCKS: usize = 8;
+/// How often a page is read before it counts as damaged.
+const READ_ATTEMPTS: usize = 3;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum File {
     Segment(u64),
     /// The state at the start of the segment with this number.
     Snapshot(u64),
+    /// The copy of the snapshot's sessions.
+    Sessions,
 }
 
 /// Reads records through a small cache.
@@ -53,10 +58,15 @@ impl Reader {
         Self { salt, blocks: Vec::new(), skipped: 0 }
     }
 
+    pub fn salt(&self) -> u64 {
+        self.salt
+    }
+
     pub fn name(&self, file: File) -> String {
         match file {
             File::Segment(number) => format!("{number:010}-{:016x}.log", self.salt),
             File::Snapshot(number) => format!("{number:010}-{:016x}.state", self.salt),
+            File::Sessions => SESSIONS.to_owned(),
         }
     }
 
@@ -164,7 +174,7 @@ impl Reader {
 }
 
 /// Exactly `length` bytes. Pages that the medium cannot return, or that are missing, are filled with invalid bytes.
-fn read(disk: &mut dyn Disk, name: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+pub(super) fn read(disk: &mut dyn Disk, name: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = match disk.read(name, offset, length) {
         Err(error) if error.kind() == ErrorKind::InvalidData => {
             let mut bytes = Vec::new();
@@ -172,7 +182,7 @@ fn read(disk: &mut dyn Disk, name: &str, offset: u64, length: usize) -> io::Resu
                 let start = offset + bytes.len() as u64;
                 let page = (PAGE_BYTES - (start % PAGE_BYTES as u64) as usize).min(length - bytes.len());
                 let end = bytes.len() + page;
-                bytes.extend(disk.read(name, start, page).unwrap_or_default());
+                bytes.extend(read_page(disk, name, start, page)?);
                 bytes.resize(end, 0xff);
             }
             bytes
@@ -182,4 +192,15 @@ fn read(disk: &mut dyn Disk, name: &str, offset: u64, length: usize) -> io::Resu
     };
     bytes.resize(length, 0xff);
     Ok(bytes)
+}
+
+/// No bytes if the medium cannot return the page.
+fn read_page(disk: &mut dyn Disk, name: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    for _ in 0..READ_ATTEMPTS {
+        match disk.read(name, offset, length) {
+            Err(error) if error.kind() == ErrorKind::InvalidData => {}
+            other => return other,
+        }
+    }
+    Ok(Vec::new())
 }

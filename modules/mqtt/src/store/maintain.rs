@@ -28,6 +28,9 @@ pub trait Owner {
 
     /// The records from which the state can be built again.
     fn snapshot(&self, write: &mut dyn FnMut(&Record<'_>));
+
+    /// Those of them that describe the sessions.
+    fn sessions(&self, write: &mut dyn FnMut(&Record<'_>));
 }
 
 impl Log {
@@ -45,18 +48,22 @@ impl Log {
         if self.pending.is_empty() && self.active.length >= self.segment_bytes() {
             self.seal();
         }
+        let mut unneeded = Vec::new();
+        for segment in &self.sealed {
+            if segment.shares.is_empty() && self.is_covered(segment) {
+                unneeded.push(segment.number);
+            }
+        }
+        if unneeded.is_empty() || self.check_owner().and_then(|()| self.retract(&unneeded)).is_err() {
+            return false;
+        }
         let mut has_freed = false;
-        while let Some(index) =
-            self.sealed.iter().position(|old| old.shares.is_empty() && self.is_covered(old))
-        {
-            let Some(name) = self.sealed.get(index).map(|old| self.reader.name(File::Segment(old.number)))
-            else {
-                break;
-            };
+        for number in unneeded {
+            let name = self.reader.name(File::Segment(number));
             if self.check_owner().and_then(|()| self.disk.remove(&name)).is_err() {
                 break;
             }
-            self.sealed.remove(index);
+            self.sealed.retain(|segment| segment.number != number);
             has_freed = true;
         }
         has_freed
@@ -77,7 +84,12 @@ impl Log {
             return Ok(());
         }
         let mut snapshot = if self.wants_snapshot() { self.write_snapshot(owner) } else { Ok(()) };
-        if snapshot.is_err() && self.reserve_bytes > 0 && !self.is_displaced {
+        if let Err(error) = &snapshot
+            && self.reserve_bytes > 0
+            && !self.is_displaced
+        {
+            log::warn!("failed to write a snapshot, and trying again: {error}");
+            self.statistics.write_errors += 1;
             self.release_reserve();
             snapshot = self.write_snapshot(owner);
         }
@@ -115,6 +127,8 @@ impl Log {
         let length = output.finish(self, File::Snapshot(number))?;
         self.disk.sync_directory()?;
         self.adopt_snapshot(number, length);
+        self.update_witness();
+        self.write_sessions(owner);
         self.is_stale = false;
         Ok(())
     }
@@ -156,27 +170,41 @@ impl Log {
             self.sealed.get(*before).is_some_and(|segment| segment.length < self.segment_bytes() / 4)
         });
         let sources = self.sealed.get(before.unwrap_or(index)..=index).unwrap_or_default();
-        let files: Vec<_> = sources.iter().map(|segment| (segment.number, segment.length)).collect();
+        let files: Vec<_> = sources.iter().map(Source::of).collect();
         let (Some(first), Some(source)) = (sources.first(), sources.last()) else { return Ok(()) };
         let mut merged =
             Segment { number: first.number, last: source.last, is_examined: true, ..Segment::default() };
-        let (number, length, mut needed) = (source.number, source.length, 0);
-        self.needed_records(owner, (number, length), &mut |_, body, _| needed += body.len() as u64)?;
-        if needed >= length / 2 {
+        let source = Source::of(source);
+        let mut needed = 0;
+        self.needed_records(owner, source, &mut |_, body, _| needed += body.len() as u64)?;
+        if needed >= source.length / 2 {
             self.sealed.get_mut(index).into_iter().for_each(|segment| segment.is_examined = true);
             return Ok(());
         }
         self.check_owner()?;
         merged.length = self.rewrite(owner, &files, &mut merged)?;
+        merged.committed.bytes = merged.length;
         self.reader.clear();
-        self.sealed.splice(before.unwrap_or(index)..=index, [merged]);
+        // Until the directory is synced, a power cut may bring the former file back.
+        merged.is_retracted = true;
+        let merged_index = before.unwrap_or(index);
+        self.sealed.splice(merged_index..=index, [merged]);
         self.disk.sync_directory()?;
-        if before.is_some() { self.disk.remove(&self.reader.name(File::Segment(number))) } else { Ok(()) }
+        if let Some(merged) = self.sealed.get_mut(merged_index) {
+            merged.is_retracted = false;
+        }
+        if before.is_none() {
+            self.update_witness();
+            return Ok(());
+        }
+        self.sync_witness()?;
+        self.disk.remove(&self.reader.name(File::Segment(source.number)))
     }
 
     /// Replaces the file of `merged` by the needed records of `files`, and returns its length.
-    fn rewrite(&mut self, owner: &dyn Owner, files: &[(u64, u64)], merged: &mut Segment) -> io::Result<u64> {
+    fn rewrite(&mut self, owner: &dyn Owner, files: &[Source], merged: &mut Segment) -> io::Result<u64> {
         let mut output = Output::default();
+        let mut losses = Vec::new();
         for file in files {
             let copied = self.needed_records(owner, *file, &mut |log, body, needs| {
                 let start = output.buffer.len();
@@ -186,25 +214,37 @@ impl Log {
                     size: (output.buffer.len() - start) as u32,
                 };
                 needs.iter().for_each(|(queue, need)| merged.add(*queue, location, *need));
+                merged.committed.messages += 1;
                 output.flush_if_full(log);
             });
-            output.error = output.error.or(copied.err());
+            match copied {
+                Ok(intact) if intact < file.messages => losses.push((file.number, file.messages - intact)),
+                Ok(_) => {}
+                Err(error) => output.error = Some(error),
+            }
         }
-        output.finish(self, File::Segment(merged.number))
+        let length = output.finish(self, File::Segment(merged.number))?;
+        for (number, messages) in losses {
+            self.statistics.report_lost(&self.reader.name(File::Segment(number)), messages);
+        }
+        Ok(length)
     }
 
+    /// Returns the number of intact messages, needed or not.
     fn needed_records(
         &mut self,
         owner: &dyn Owner,
-        (number, length): (u64, u64),
+        Source { number, length, .. }: Source,
         visit: &mut Visit<'_>,
-    ) -> io::Result<()> {
+    ) -> io::Result<u64> {
+        let mut intact = 0;
         let mut offset = 0;
         while let Some((location, body)) =
             self.reader.next(&mut *self.disk, File::Segment(number), offset, length)?
         {
             offset = location.end();
             let Some((sequence, targets)) = record::addressees(body) else { continue };
+            intact += 1;
             let need = |queue| Some((queue, owner.need(queue, sequence)?));
             let needs: Vec<_> = targets.iter().filter_map(|target| need(target.queue)).collect();
             if !needs.is_empty() {
@@ -212,7 +252,21 @@ impl Log {
                 visit(self, &body, &needs);
             }
         }
-        Ok(())
+        Ok(intact)
+    }
+}
+
+/// A segment that is compacted.
+#[derive(Clone, Copy)]
+struct Source {
+    number: u64,
+    length: u64,
+    messages: u64,
+}
+
+impl Source {
+    fn of(segment: &Segment) -> Self {
+        Self { number: segment.number, length: segment.length, messages: segment.committed.messages }
     }
 }
 
@@ -221,14 +275,14 @@ type Visit<'a> = dyn FnMut(&mut Log, &[u8], &[(QueueId, Need)]) + 'a;
 
 /// A new file, which is written in large parts and keeps its first error.
 #[derive(Default)]
-struct Output {
-    buffer: Vec<u8>,
+pub(super) struct Output {
+    pub buffer: Vec<u8>,
     length: u64,
     error: Option<io::Error>,
 }
 
 impl Output {
-    fn flush_if_full(&mut self, log: &mut Log) {
+    pub fn flush_if_full(&mut self, log: &mut Log) {
         if self.buffer.len() >= BATCH_BYTES / 2 {
             self.flush(log);
         }
@@ -243,11 +297,15 @@ impl Output {
         self.buffer.clear();
     }
 
-    fn finish(mut self, log: &mut Log, file: File) -> io::Result<u64> {
+    pub fn finish(mut self, log: &mut Log, file: File) -> io::Result<u64> {
         self.flush(log);
         let synced = self.error.map_or_else(|| log.disk.sync(TEMPORARY), Err);
         let renamed = synced
             .and_then(|()| log.check_owner())
+            .and_then(|()| match file {
+                File::Segment(number) => log.retract(&[number]),
+                File::Snapshot(_) | File::Sessions => Ok(()),
+            })
             .and_then(|()| log.disk.rename(TEMPORARY, &log.reader.name(file)));
         renamed.inspect_err(|_| _ = log.disk.remove(TEMPORARY))?;
         log.statistics.written_bytes += self.length;

@@ -10,8 +10,11 @@ mod frame;
 mod maintain;
 mod open;
 mod record;
+mod sessions;
 #[cfg(test)]
 pub mod simulated;
+mod verify;
+mod witness;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,6 +23,8 @@ pub use self::disk::Disk;
 use self::frame::{File, Reader};
 pub use self::maintain::{Need, Owner};
 pub use self::record::{InFlight, Record, SessionRecord, Stage};
+use self::verify::Verification;
+use self::witness::Extent;
 use crate::message::{Message, QueueId, Sequence, Target};
 
 /// Records are committed when so many bytes of them wait.
@@ -46,6 +51,8 @@ pub struct Log {
     max_bytes: u64,
     /// The name of the file that marks this broker as the directory's only writer.
     owner: String,
+    /// The number in that name.
+    mark: u64,
     is_displaced: bool,
     /// The older segments, by number.
     sealed: Vec<Segment>,
@@ -53,6 +60,7 @@ pub struct Log {
     /// The length of the active segment's file, with its padding.
     allocated: u64,
     pending: Vec<u8>,
+    pending_messages: u64,
     /// The deliveries of the deferred messages, with which `pending` begins.
     deferred: Vec<deferred::Delivery>,
     commits: u64,
@@ -62,6 +70,7 @@ pub struct Log {
     snapshot: (u64, u64),
     /// Whether the state has a change that no record holds.
     is_stale: bool,
+    verification: Verification,
     pub statistics: Statistics,
 }
 
@@ -77,6 +86,10 @@ struct Segment {
     number: u64,
     /// The committed bytes.
     length: u64,
+    /// What the witness says of it. After a start, `length` also counts padding and an incomplete write.
+    committed: Extent,
+    /// Whether the witness leaves it out, because its file is about to be removed or replaced.
+    is_retracted: bool,
     /// No message in it or before it has a higher one.
     last: Sequence,
     shares: BTreeMap<QueueId, Share>,
@@ -215,6 +228,7 @@ impl Log {
         let location = self.pending_from(start);
         if let Record::Message { message, .. } = record {
             self.active.last = message.sequence;
+            self.pending_messages += 1;
         }
         for target in targets {
             self.active.add(target.queue, location, Need::Unread);
@@ -237,7 +251,11 @@ impl Log {
             return Ok(());
         }
         let mut result = self.write_pending();
-        if result.is_err() && self.reserve_bytes > 0 && !self.is_displaced {
+        if let Err(error) = &result
+            && self.reserve_bytes > 0
+            && !self.is_displaced
+        {
+            log::warn!("failed to write the log, and trying again: {error}");
             self.statistics.write_errors += 1;
             self.release_reserve();
             result = self.write_pending();
@@ -246,6 +264,9 @@ impl Log {
         result.inspect_err(|_| self.statistics.write_errors += 1)?;
         let (offset, batch) = (self.active.length, std::mem::take(&mut self.pending));
         self.active.length += batch.len() as u64;
+        self.active.committed.bytes = self.active.length;
+        self.active.committed.messages += std::mem::take(&mut self.pending_messages);
+        self.update_witness();
         self.statistics.written_bytes += batch.len() as u64;
         self.commits += 1;
         self.deferred.clear();
@@ -253,6 +274,7 @@ impl Log {
         Ok(())
     }
 
+    /// Each attempt writes all bytes again, because the kernel may drop pages whose sync has failed.
     fn write_pending(&mut self) -> io::Result<()> {
         let (name, length) = (self.reader.name(File::Segment(self.active.number)), self.pending.len());
         let mut end = self.active.length + length as u64;
@@ -311,8 +333,7 @@ impl Log {
             }
             if pending_in != Some(segment.number) {
                 let lost = std::mem::take(&mut share.unread);
-                log::error!("{lost} messages in {} are damaged, and are skipped", self.reader.name(file));
-                self.statistics.damaged += u64::from(lost);
+                self.statistics.report_lost(&self.reader.name(file), lost.into());
                 segment.subtract(queue, lost, 0);
             }
         }
@@ -346,7 +367,7 @@ impl Log {
                 offset = location.end();
             }
         }
-        self.statistics.damaged += 1;
+        self.statistics.report_lost(&self.reader.name(File::Segment(number)), 1);
         Ok(None)
     }
 

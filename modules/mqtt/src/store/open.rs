@@ -6,6 +6,9 @@ use std::io;
 
 use super::frame::{File, Reader};
 use super::maintain::TEMPORARY;
+use super::sessions::SESSIONS;
+use super::verify::Verification;
+use super::witness::{WITNESS, Witness};
 use super::{Disk, Lifetime, Location, Log, Owner, RESERVE, Record, Segment, Statistics, record};
 use crate::message::{QueueId, Sequence};
 
@@ -22,8 +25,8 @@ impl Log {
         apply: &mut dyn FnMut(Record<'_>),
     ) -> io::Result<Self> {
         let [mark, new_salt] = random;
-        let owner = format!("{OWNER_PREFIX}{mark:016x}");
-        claim(&mut *disk, &owner, lifetime)?;
+        let owner = owner_name(mark);
+        let former_owner = claim(&mut *disk, &owner, lifetime)?;
         let mut names = disk.list()?;
         names.sort();
         if names.iter().any(|(name, _)| name == "mosquitto.db") {
@@ -31,7 +34,14 @@ impl Log {
         }
         let files: Vec<_> =
             names.iter().filter_map(|(name, length)| Some((File::parse(name)?, *length))).collect();
-        let salt = files.first().map_or(new_salt, |((_, salt), _)| *salt);
+        let mut witness = None;
+        if let Some((_, length @ 1..)) = names.iter().find(|(name, _)| name == WITNESS)
+            && lifetime == Lifetime::Persistent
+        {
+            witness = Witness::read(&mut *disk, *length);
+        }
+        let known_salt = files.first().map(|((_, salt), _)| *salt);
+        let salt = known_salt.or(witness.as_ref().map(|witness| witness.salt)).unwrap_or(new_salt);
         if files.iter().any(|((_, other), _)| *other != salt) {
             return Err(io::Error::other(
                 "it holds the files of two logs, whose names differ after the hyphen",
@@ -43,27 +53,41 @@ impl Log {
             lifetime,
             max_bytes,
             owner,
+            mark,
             is_displaced: false,
             sealed: Vec::new(),
             active: Segment::default(),
             allocated: 0,
             pending: Vec::new(),
+            pending_messages: 0,
             deferred: Vec::new(),
             commits: 0,
             is_failing: false,
             reserve_bytes: names.iter().find(|(name, _)| name == RESERVE).map_or(0, |(_, length)| *length),
             snapshot: (0, 0),
             is_stale: false,
+            verification: Verification::default(),
             statistics: Statistics::default(),
         };
         for ((file, _), length) in files {
             match file {
                 File::Segment(number) => log.sealed.push(Segment { number, length, ..Segment::default() }),
                 File::Snapshot(number) => log.adopt_snapshot(number, length),
+                File::Sessions => {}
             }
+        }
+        if let Some(witness) = witness
+            && witness.salt == salt
+            && former_owner == Some(owner_name(witness.mark))
+        {
+            log.verification.committed = Some(witness.files);
+            log.report_missing();
         }
         // A new segment leaves a torn end behind. A displaced broker may still write to the last one, or begin the next.
         log.active.number = log.sealed.last().map_or(0, |segment| segment.number + 1).max(log.snapshot.0) + 1;
+        if let Some((_, length)) = names.iter().find(|(name, _)| name == SESSIONS) {
+            log.verification.has_sessions = log.replay_sessions(*length, apply);
+        }
         log.replay(apply)?;
         Ok(log)
     }
@@ -74,14 +98,13 @@ impl Log {
         let later = later.map(|segment| (File::Segment(segment.number), segment.length));
         for (file, length) in [(File::Snapshot(first), bytes)].into_iter().chain(later).collect::<Vec<_>>() {
             let mut unknown = 0;
-            let damaged = self.scan(file, length, |_, body| {
+            self.scan(file, length, |_, body| {
                 unknown += u64::from(record::decode(body, &mut *apply).is_none());
-                Ok(())
             })?;
-            // `index` reads the segments again, and counts their damage.
-            self.report_damage(file, unknown + if matches!(file, File::Snapshot(_)) { damaged } else { 0 });
-            // After `kill -9`, the last records may be in the kernel's cache only.
-            _ = self.disk.sync(&self.reader.name(file));
+            if unknown > 0 {
+                log::error!("skipped {unknown} records of an unknown format in {}", self.reader.name(file));
+                self.statistics.damaged += unknown;
+            }
         }
         _ = self.disk.sync_directory();
         Ok(())
@@ -96,12 +119,12 @@ impl Log {
         let mut last = 0;
         for mut segment in std::mem::take(&mut self.sealed) {
             let file = File::Segment(segment.number);
-            let damaged = self.scan(file, segment.length, |location, body| {
+            segment.committed = self.scan(file, segment.length, |location, body| {
                 // A compaction that was interrupted leaves messages twice.
                 let Some((sequence, targets)) =
                     record::addressees(body).filter(|(sequence, _)| *sequence > last)
                 else {
-                    return Ok(());
+                    return;
                 };
                 last = sequence;
                 for target in targets {
@@ -111,50 +134,37 @@ impl Log {
                         found(target.queue, sequence, location);
                     }
                 }
-                Ok(())
             })?;
-            self.report_damage(file, damaged);
+            // After `kill -9`, the last records may be in the kernel's cache only.
+            if let Err(error) = self.disk.sync(&self.reader.name(file)) {
+                log::warn!("failed to sync the log: {error}");
+                self.statistics.write_errors += 1;
+                // The state must not rest on these pages, and the witness must not vouch for them.
+                self.mark_stale();
+                segment.committed = self.committed_part(file, 0).unwrap_or_default();
+            }
             self.sealed.push(Segment { last, ..segment });
         }
         self.active.last = last;
         self.reader.clear();
+        self.verification = Verification::default();
+        // If this fails, the witness has the former mark, and does not count.
+        _ = self.sync_witness().and_then(|()| self.disk.sync_directory());
         Ok(last)
-    }
-
-    /// Visits the intact records of a file, and returns the number of damaged stretches.
-    fn scan(
-        &mut self,
-        file: File,
-        length: u64,
-        mut visit: impl FnMut(Location, &[u8]) -> io::Result<()>,
-    ) -> io::Result<u64> {
-        let (mut offset, mut damaged) = (0, 0);
-        loop {
-            let skipped = self.reader.skipped;
-            let Some((location, body)) = self.reader.next(&mut *self.disk, file, offset, length)? else {
-                return Ok(damaged + u64::from(self.reader.skipped > skipped));
-            };
-            visit(location, body)?;
-            damaged += u64::from(location.offset > offset);
-            offset = location.end();
-        }
-    }
-
-    fn report_damage(&mut self, file: File, count: u64) {
-        if count > 0 {
-            log::warn!("skipped {count} damaged or incomplete records in {}", self.reader.name(file));
-            self.statistics.damaged += count;
-        }
     }
 }
 
-/// Replaces the mark of the former broker, which notices that at its next commit.
-fn claim(disk: &mut dyn Disk, owner: &str, lifetime: Lifetime) -> io::Result<()> {
-    let mut is_claimed = false;
+fn owner_name(mark: u64) -> String {
+    format!("{OWNER_PREFIX}{mark:016x}")
+}
+
+/// Replaces the mark of the former broker, which notices that at its next commit. Returns the name of that mark.
+fn claim(disk: &mut dyn Disk, owner: &str, lifetime: Lifetime) -> io::Result<Option<String>> {
+    let mut former = None;
     for (name, _) in disk.list()? {
-        if name.starts_with(OWNER_PREFIX) && !is_claimed {
+        if name.starts_with(OWNER_PREFIX) && former.is_none() {
             disk.rename(&name, owner)?;
-            is_claimed = true;
+            former = Some(name);
         } else if name.starts_with(OWNER_PREFIX)
             || (lifetime == Lifetime::Temporary && File::parse(&name).is_some())
         {
@@ -162,5 +172,8 @@ fn claim(disk: &mut dyn Disk, owner: &str, lifetime: Lifetime) -> io::Result<()>
         }
     }
     disk.remove(TEMPORARY)?;
-    if is_claimed { Ok(()) } else { disk.write(owner, 0, &[]).or_else(|_| disk.rename(RESERVE, owner)) }
+    if former.is_none() {
+        disk.write(owner, 0, &[]).or_else(|_| disk.rename(RESERVE, owner))?;
+    }
+    Ok(former)
 }

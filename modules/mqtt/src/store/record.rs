@@ -261,6 +261,10 @@ pub fn decode(body: &[u8], apply: impl FnOnce(Record<'_>)) -> Option<()> {
     Some(())
 }
 
+pub fn is_message(body: &[u8]) -> bool {
+    body.starts_with(&[MESSAGE])
+}
+
 /// The sequence and the targets, if the body is a message's.
 pub fn addressees(body: &[u8]) -> Option<(Sequence, Vec<Target>)> {
     Fields(body.strip_prefix(&[MESSAGE])?).addressees()

@@ -2,6 +2,7 @@
 
 mod access;
 mod bridge;
+mod damage;
 mod deferred;
 mod durability;
 mod limits;
@@ -87,6 +88,12 @@ impl Lab {
 
     fn crash(&mut self) {
         self.disk.cut_power();
+        self.restart();
+        assert_eq!(self.metric("log_damaged_records_total"), 0, "a power cut is no damage");
+    }
+
+    /// Starts a broker on the files as they are, as after a kill.
+    fn restart(&mut self) {
         (self.starts, self.now) = (self.starts + 1, Duration::ZERO);
         self.broker = start(&self.config, &self.disk, self.starts);
     }
