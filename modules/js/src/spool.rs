@@ -1,7 +1,7 @@
 //! The messages that are set aside on the volume, so that they can be acknowledged before they are handled. Each topic
 //! has a queue in a numbered directory, which is removed when it is empty.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use log::{error, warn};
@@ -39,7 +39,7 @@ impl Spool {
         let mut spool = Self { directory, max_bytes, max_topics, queues: Vec::new(), last_number };
         for number in numbers {
             let path = spool.path(number);
-            match Queue::open(&path, max_bytes).and_then(|mut queue| Ok((queue.first()?, queue))) {
+            match open_queue(&path, max_bytes) {
                 Ok((Some(Message { topic, .. }), queue)) => {
                     spool.queues.push(Stored { number, topic, queue })
                 }
@@ -111,13 +111,24 @@ impl Spool {
 
     fn remove(&mut self, number: u64) {
         self.queues.retain(|stored| stored.number != number);
-        match fs::remove_dir_all(self.path(number)) {
+        match Queue::remove(&self.path(number)) {
             Err(why) if why.kind() != io::ErrorKind::NotFound => {
                 warn!(target: "js", "failed to remove {}: {why}", self.path(number).display());
             }
             _ => {}
         }
     }
+}
+
+/// Opens a queue, and finds a message that tells its topic.
+fn open_queue(path: &Path, max_bytes: u64) -> io::Result<(Option<Message>, Queue)> {
+    let mut queue = Queue::open(path, max_bytes)?;
+    let message = match queue.first() {
+        Ok(first) => first,
+        // The first message is tried again when it is handled.
+        Err(error) => Some(queue.first_readable()?.ok_or(error)?),
+    };
+    Ok((message, queue))
 }
 
 #[cfg(test)]

@@ -178,7 +178,8 @@ impl Broker {
     }
 
     fn set_own_status(&mut self, state: &str) {
-        let status = json!({ "state": state, "map_error": self.map_error, "lost_messages": self.lost });
+        let lost = self.lost + self.publisher.client.damaged();
+        let status = json!({ "state": state, "map_error": self.map_error, "lost_messages": lost });
         self.set_status(self.status_topic.clone(), status.to_string());
     }
 
@@ -217,7 +218,11 @@ impl Broker {
             Some(_) if self.publisher.is_connected => (Duration::ZERO, time),
             Some(_) => (Duration::ZERO, time.min(CONNECTING_WAIT)),
         };
+        let damaged = self.publisher.client.damaged();
         let is_new = self.publisher.poll(for_publisher, others, &mut Vec::new());
+        if self.publisher.client.damaged() > damaged {
+            self.set_own_status("online");
+        }
         if is_new {
             // The broker may have published the will, or lost its retained messages.
             if std::mem::replace(&mut self.has_connected, true) {

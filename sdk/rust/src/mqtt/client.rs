@@ -194,6 +194,11 @@ impl Client {
         self.session.backlog()
     }
 
+    /// How many damaged parts of the outbox were skipped since the start. Each held at least one message.
+    pub fn damaged(&self) -> u64 {
+        self.session.sender.store.damaged
+    }
+
     /// The bytes of the messages that the broker has rejected. They are kept in the outbox's directory `rejected`, up
     /// to an eighth of [`Options::outbox_bytes`] or the size of one packet.
     pub fn rejected(&self) -> u64 {

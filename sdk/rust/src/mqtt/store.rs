@@ -24,6 +24,8 @@ pub(super) struct Store {
     when_full: WhenFull,
     /// Bytes that a full outbox dropped, and that are not reported yet.
     pub dropped: u64,
+    /// How many damaged stretches were skipped.
+    pub damaged: u64,
 }
 
 impl Store {
@@ -44,6 +46,7 @@ impl Store {
             max_packet_bytes,
             when_full: options.when_full,
             dropped: 0,
+            damaged: 0,
         })
     }
 
@@ -125,13 +128,21 @@ impl Store {
         while let Some(rejected) = self.rejected.as_mut().filter(|rejected| rejected.head() < rejected.end())
         {
             let (mut records, mut position) = (Vec::new(), rejected.head());
+            let mut losses = Vec::new();
             while position < rejected.end() && position - rejected.head() < GROUP_BYTES as u64 {
                 let (record, next) = rejected.read(position)?;
-                records.extend(record);
+                match record {
+                    Some(record) => records.push(record),
+                    None => losses.push(rejected.describe_damage(position, next)),
+                }
                 position = next;
             }
             self.outbox.push(&records, WhenFull::Refuse)?;
             rejected.remove_before(position);
+            for loss in losses {
+                log::error!("skipped {loss}");
+                self.damaged += 1;
+            }
             count += records.len() as u64;
         }
         Ok(count)

@@ -5,25 +5,32 @@
 //! first record that is not done. If its newest content is lost, records are repeated, not lost. So removing records
 //! goes on when `head` cannot be written, and an outbox on a full volume drains.
 
+#[cfg(test)]
+mod damage_tests;
 mod disk;
+mod frame;
+mod head;
 mod queue;
+mod read;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, BufReader, ErrorKind, Read, Seek as _, SeekFrom};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use self::disk::{Disk, Volume, is_full};
+use self::disk::{Disk, Volume, is_full, named};
+use self::frame::{HEADER_BYTES, frame};
+use self::head::Durability;
 pub use self::queue::Queue;
+use self::read::{Failure, PATIENCE};
 use super::WhenFull;
 use crate::host::sync_directory;
 
-const HEADER_BYTES: u64 = 8;
 const MAX_SEGMENT_BYTES: u64 = 256 << 10;
-/// The size that `head` gets at the start, so that no later content needs new space.
-const HEAD_BYTES: u64 = 64;
 /// What a file system may need beyond the bytes of a write.
 const SLACK_BYTES: u64 = 64 << 10;
 /// The most bytes of records that wait in memory.
@@ -47,28 +54,9 @@ pub(super) struct Outbox {
     end: u64,
     /// The frames from `head` to `end` if they are not written yet, and otherwise nothing.
     deferred: Vec<u8>,
-}
-
-fn frame(record: &[u8], into: &mut Vec<u8>) {
-    into.extend((record.len() as u32).to_le_bytes());
-    into.extend(crc32fast::hash(record).to_le_bytes());
-    into.extend(record);
-}
-
-/// The next record; `None` at the end and where the file is damaged.
-fn unframe(file: &mut dyn Read) -> io::Result<Option<Vec<u8>>> {
-    let (mut header, mut record) = (Vec::new(), Vec::new());
-    file.take(HEADER_BYTES).read_to_end(&mut header)?;
-    let [length, checksum] = header.as_chunks().0 else { return Ok(None) };
-    file.take(u32::from_le_bytes(*length).into()).read_to_end(&mut record)?;
-    Ok((!record.is_empty() && crc32fast::hash(&record).to_le_bytes() == *checksum).then_some(record))
-}
-
-fn open_if_present(path: &Path) -> io::Result<Option<File>> {
-    match File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        opened => opened.map(Some),
-    }
+    failure: Cell<Option<Failure>>,
+    /// How long a read error is waited out.
+    patience: Duration,
 }
 
 impl Outbox {
@@ -88,55 +76,32 @@ impl Outbox {
                 entry?.file_name().to_str().and_then(|name| name.strip_suffix(".log")?.parse::<u64>().ok()),
             );
         }
-        let saved = open_if_present(&folder.join("head"))?.map(|mut file| unframe(&mut file)).transpose()?;
-        let saved = saved.flatten().unwrap_or_default();
-        let (head, rest) =
-            saved.split_first_chunk().map_or((0, &[][..]), |(head, rest)| (u64::from_le_bytes(*head), rest));
         let mut outbox = Self {
             disk,
             folder: folder.to_owned(),
             capacity,
             segments,
             head_file: None,
-            head,
-            received: rest == [1],
-            note: rest.get(1..).unwrap_or_default().to_vec(),
+            head: 0,
+            received: false,
+            note: Vec::new(),
             is_unsaved: false,
             is_sealed: false,
-            end: head,
+            end: 0,
             deferred: Vec::new(),
+            failure: Cell::new(None),
+            patience: PATIENCE,
         };
-        match outbox.reserve_head() {
-            Err(error) if !is_full(&error) => return Err(error),
-            _ => {}
-        }
-        if let (Some(&first), Some(&last)) = (outbox.segments.first(), outbox.segments.last()) {
-            outbox.recover(last)?;
-            outbox.remove_before(first);
-        }
+        outbox.recover()?;
         Ok(outbox)
-    }
-
-    fn reserve_head(&mut self) -> io::Result<()> {
-        let file = self.head_file.insert(self.disk.open(&self.folder.join("head"))?);
-        let length = file.metadata()?.len();
-        self.disk.write(file, length, &vec![0; HEAD_BYTES.saturating_sub(length) as usize])
-    }
-
-    /// Finds the end. After an interrupted write, new records go to a new segment, and reading reports the damage.
-    fn recover(&mut self, last: u64) -> io::Result<()> {
-        let file = File::open(self.path(last))?;
-        self.end = self.head.max(last + file.metadata()?.len());
-        let (mut reader, mut intact) = (BufReader::new(file), last);
-        while let Some(record) = unframe(&mut reader)? {
-            intact += HEADER_BYTES + record.len() as u64;
-        }
-        self.is_sealed = intact != self.end;
-        Ok(())
     }
 
     fn path(&self, segment: u64) -> PathBuf {
         self.folder.join(format!("{segment:020}.log"))
+    }
+
+    fn segment_of(&self, position: u64) -> Option<u64> {
+        self.segments.range(..=position).next_back().copied()
     }
 
     fn segment_end(&self, position: u64) -> u64 {
@@ -238,37 +203,24 @@ impl Outbox {
         }
         let offset = self.end - segment;
         let written = self.disk.write(&file, offset, bytes).and_then(|()| self.disk.sync(&file));
-        match written {
-            Ok(()) => self.end += bytes.len() as u64,
+        if let Err(error) = written {
             // What lies beyond the first position of the next segment is never read.
-            Err(_) => self.is_sealed = self.disk.truncate(&file, offset).is_err(),
+            let is_cut = self.disk.truncate(&file, offset).is_ok();
+            // After an error of the medium, the last page may be one that can never be written again.
+            self.is_sealed = !is_cut || !is_full(&error);
+            return Err(named(&self.path(segment), &error));
         }
-        written
-    }
-
-    /// The record at a position, or `None` if it is damaged, and the next position. If the damage hides where the next
-    /// record begins, the rest of the segment is skipped.
-    pub(super) fn read(&self, position: u64) -> io::Result<(Option<Vec<u8>>, u64)> {
-        if self.has_deferred() {
-            let rest = position.checked_sub(self.head).and_then(|start| self.deferred.get(start as usize..));
-            let mut rest = rest.ok_or(ErrorKind::NotFound)?;
-            return Ok((unframe(&mut rest)?, self.end - rest.len() as u64));
-        }
-        let segment = *self.segments.range(..=position).next_back().ok_or(ErrorKind::NotFound)?;
-        let end = self.segment_end(position);
-        let Some(mut file) = open_if_present(&self.path(segment))? else { return Ok((None, end)) };
-        file.seek(SeekFrom::Start(position - segment))?;
-        let mut rest = BufReader::with_capacity(512, file).take(end - position);
-        let record = unframe(&mut rest)?;
-        let next = end - rest.limit();
-        let is_framed = record.is_some() || unframe(&mut rest)?.is_some();
-        Ok((record, if is_framed { next } else { end }))
+        self.end += bytes.len() as u64;
+        // If this fails, the witness only lags.
+        _ = self.write_head(Durability::Cached);
+        Ok(())
     }
 
     /// The records before a position are done.
     pub(super) fn remove_before(&mut self, position: u64) {
         if position > self.head {
-            let needs_sync = std::mem::take(&mut self.received);
+            let durability = if self.received { Durability::Synced } else { Durability::Cached };
+            self.received = false;
             let done = position - std::mem::replace(&mut self.head, position);
             self.note.clear();
             if self.has_deferred() {
@@ -276,7 +228,7 @@ impl Outbox {
                 self.is_sealed = true;
                 return;
             }
-            self.save(needs_sync);
+            self.save(durability);
         }
         let count = self.segments.len();
         while let (Some(&first), Some(&second)) = (self.segments.first(), self.segments.iter().nth(1))
@@ -286,7 +238,7 @@ impl Outbox {
         if self.is_unsaved {
             self.remove_last_if_done();
             if self.segments.len() < count {
-                self.save(false);
+                self.save(Durability::Cached);
             }
         }
     }
@@ -307,6 +259,7 @@ impl Outbox {
 
     /// Returns whether the segment is gone.
     fn remove(&mut self, segment: u64) -> bool {
+        self.release_segments();
         match fs::remove_file(self.path(segment)) {
             Err(error) if error.kind() != ErrorKind::NotFound => false,
             _ => self.segments.remove(&segment),
@@ -322,7 +275,7 @@ impl Outbox {
         if position == self.head {
             self.received = true;
             self.note.clear();
-            self.save(true);
+            self.save(Durability::Synced);
         }
     }
 
@@ -335,27 +288,16 @@ impl Outbox {
     pub(super) fn set_note(&mut self, note: Vec<u8>) {
         if !self.received && note != self.note {
             self.note = note;
-            self.save(false);
+            self.save(Durability::Cached);
         }
     }
 
-    fn save(&mut self, needs_sync: bool) {
+    fn save(&mut self, durability: Durability) {
         // What `head` says about its record must not outlast that record.
-        let saved = self.write_deferred().and_then(|()| self.write_head(needs_sync));
+        let saved = self.write_deferred().and_then(|()| self.write_head(durability));
         if let (Err(error), false) = (&saved, self.is_unsaved) {
             log::warn!("failed to record the outbox's progress, so a restart may repeat messages: {error}");
         }
         self.is_unsaved = saved.is_err();
-    }
-
-    fn write_head(&mut self, needs_sync: bool) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        frame(&[&self.head.to_le_bytes()[..], &[self.received.into()], &self.note].concat(), &mut bytes);
-        let file = match &self.head_file {
-            Some(file) => file,
-            None => self.head_file.insert(self.disk.open(&self.folder.join("head"))?),
-        };
-        self.disk.write(file, 0, &bytes)?;
-        if needs_sync { self.disk.sync(file) } else { Ok(()) }
     }
 }

@@ -1,14 +1,21 @@
 //! Messages on disk in the format of an outbox, for a program that takes them out itself.
 
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use super::Outbox;
+use super::head::HEAD;
+use super::read::BadPage;
 use crate::mqtt::wire::{self, Packet};
 use crate::mqtt::{Message, Version, WhenFull};
 
 /// A queue of messages in a directory of its own. It holds no message in memory, and no file open between calls.
 pub struct Queue(Outbox);
+
+fn decode(mut record: Vec<u8>) -> Option<Message> {
+    let packet = Packet::take(&mut record, wire::MAX_PACKET_BYTES).ok()??;
+    packet.message(Version::V5).map(|(message, _)| message)
+}
 
 impl Queue {
     /// Opens or creates a queue for at most `capacity` bytes.
@@ -17,6 +24,18 @@ impl Queue {
     /// The disk's errors.
     pub fn open(folder: &Path, capacity: u64) -> io::Result<Self> {
         Ok(Self(Outbox { head_file: None, ..Outbox::open(folder, capacity)? }))
+    }
+
+    /// Removes the directory of a queue that is not open.
+    ///
+    /// # Errors
+    /// The disk's errors.
+    pub fn remove(directory: &Path) -> io::Result<()> {
+        // If only `head` outlasted a crash, the next start would report the records as lost.
+        match fs::remove_file(directory.join(HEAD)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => fs::remove_dir_all(directory),
+        }
     }
 
     /// Adds all messages or none, with one sync; they are on the disk when this returns.
@@ -34,17 +53,31 @@ impl Queue {
     /// The oldest message. Damaged records before it are logged and removed.
     ///
     /// # Errors
-    /// The disk's errors.
+    /// The disk's errors. A record that fails three calls over 30 seconds counts as damaged.
     pub fn first(&mut self) -> io::Result<Option<Message>> {
         while !self.is_empty() {
             let (record, next) = self.0.read(self.0.head)?;
-            let packet =
-                record.and_then(|mut bytes| Packet::take(&mut bytes, wire::MAX_PACKET_BYTES).ok()?);
-            if let Some((message, _)) = packet.and_then(|packet| packet.message(Version::V5)) {
+            if let Some(message) = record.and_then(decode) {
                 return Ok(Some(message));
             }
-            log::error!("skipped {} damaged bytes in {}", next - self.0.head, self.0.folder.display());
+            log::error!("skipped {}", self.0.describe_damage(self.0.head, next));
             self.remove_before(next);
+        }
+        Ok(None)
+    }
+
+    /// The oldest message that can be read at the moment. Nothing is removed.
+    ///
+    /// # Errors
+    /// The disk's errors, except those of the medium.
+    pub fn first_readable(&self) -> io::Result<Option<Message>> {
+        let mut position = self.0.head;
+        while position < self.0.end {
+            let (record, next) = self.0.read_entry(position, BadPage::Skip)?;
+            if let Some(message) = record.and_then(decode) {
+                return Ok(Some(message));
+            }
+            position = next;
         }
         Ok(None)
     }
@@ -55,7 +88,10 @@ impl Queue {
     /// The disk's errors.
     pub fn pop(&mut self) -> io::Result<()> {
         if !self.is_empty() {
-            let (_, next) = self.0.read(self.0.head)?;
+            let (record, next) = self.0.read(self.0.head)?;
+            if record.is_none() {
+                log::error!("skipped {}", self.0.describe_damage(self.0.head, next));
+            }
             self.remove_before(next);
         }
         Ok(())

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use super::head::HEAD_BYTES;
 use super::*;
 
 /// A volume of a number of bytes, whose calls can be made to fail.
@@ -118,6 +119,7 @@ fn a_full_outbox_refuses_or_drops_the_oldest_and_frees_its_files() {
 fn a_group_takes_one_sync_and_is_stored_whole_or_not_at_all() {
     let volume = Small::new(HEAD_BYTES + 555);
     let (mut outbox, group) = (volume.outbox(1 << 20), vec![vec![7; 2]; 50]);
+    volume.syncs.set(0);
     outbox.push(&group, WhenFull::Refuse).unwrap();
     assert_eq!(volume.syncs.get(), 1);
     assert_eq!(outbox.push(&group, WhenFull::Refuse).unwrap_err().kind(), ErrorKind::StorageFull);

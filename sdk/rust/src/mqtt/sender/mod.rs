@@ -224,7 +224,8 @@ impl Sender {
                 Some(message) => self.send(index, message, limits, now, output)?,
                 None => {
                     self.abandon(index, now, output);
-                    Some(format!("{} bytes of the outbox: they are damaged", end - start))
+                    self.store.damaged += 1;
+                    Some(self.store.outbox.describe_damage(start, end))
                 }
             };
             if let Some(what) = given_up {
