@@ -5,9 +5,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use sampan_guest::mirrored;
 use sampan_guest::mqtt::Options;
-
-use crate::source::replace;
 
 const VOLUME: &str = "/data";
 const SMALLEST_SIZE: u64 = 64 << 10;
@@ -108,14 +107,27 @@ fn data_directory() -> Result<PathBuf, String> {
 /// The client ID of earlier runs, or a new one.
 fn stored_id(data: &Path) -> String {
     let path = data.join("client-id");
-    let is_valid = |id: &String| id.starts_with("modbus-") && id.bytes().all(|byte| byte.is_ascii_graphic());
-    fs::read_to_string(&path).ok().filter(is_valid).unwrap_or_else(|| {
-        let id = format!("modbus-{:08x}", RandomState::new().hash_one(0) as u32);
-        if let Err(error) = replace(&path, id.as_bytes()) {
-            log::warn!("failed to save the client ID in {}: {error}", path.display());
-        }
-        id
-    })
+    let stored = read_id(&path).unwrap_or_else(|error| {
+        log::error!(
+            "the client ID in {} is lost, so the poller takes a new one: {error}; \
+             set SAMPAN_MQTT_CLIENT_ID to go on with the former",
+            path.display()
+        );
+        None
+    });
+    let id = stored.unwrap_or_else(|| format!("modbus-{:08x}", RandomState::new().hash_one(0) as u32));
+    if let Err(error) = mirrored::write(&path, id.as_bytes()) {
+        log::warn!("failed to save the client ID in {}: {error}", path.display());
+    }
+    id
+}
+
+fn read_id(path: &Path) -> Result<Option<String>, String> {
+    let Some(bytes) = mirrored::read(path).map_err(|error| error.to_string())? else { return Ok(None) };
+    match String::from_utf8(bytes) {
+        Ok(id) if id.starts_with("modbus-") && id.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(Some(id)),
+        _ => Err("the file is damaged".into()),
+    }
 }
 
 #[cfg(test)]

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::io::{self, Read as _};
+use std::path::PathBuf;
 use std::time::SystemTime;
+
+use sampan_guest::mirrored;
 
 use crate::map::{self, Budget, Map};
 use crate::settings;
@@ -61,7 +63,15 @@ impl Source {
 
     /// The last valid map of an earlier run.
     pub fn saved(&self) -> Option<Map> {
-        self.parse(&serde_json::from_slice(&fs::read(self.copy.as_ref()?).ok()?).ok()?).ok()
+        let path = self.copy.as_ref()?;
+        let bytes = mirrored::read(path).transpose()?;
+        match bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+            Ok(files) => self.parse(&files).ok(),
+            Err(error) => {
+                log::error!("the last valid map in {} is lost: {error}; mount a valid map", path.display());
+                None
+            }
+        }
     }
 
     fn parse(&self, files: &Files) -> Result<Map, String> {
@@ -69,10 +79,8 @@ impl Source {
     }
 
     fn save(&mut self) -> io::Result<()> {
-        if let (Some(path), Some(bytes)) = (&self.copy, &self.unsaved)
-            && fs::read(path).ok().as_ref() != Some(bytes)
-        {
-            replace(path, bytes)?;
+        if let (Some(path), Some(bytes)) = (&self.copy, &self.unsaved) {
+            mirrored::write(path, bytes)?;
         }
         self.unsaved = None;
         Ok(())
@@ -117,13 +125,4 @@ fn read((_, files): &Version, budget: &Budget) -> Result<Files, String> {
         Ok((name, text))
     };
     files.iter().map(text).collect()
-}
-
-/// Replaces a file, so that a crash leaves its old or its new content.
-pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let written =
-        File::create(&new).and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_data()));
-    // On a full volume, a part of the file would take the outbox's last room.
-    written.and_then(|()| fs::rename(&new, path)).inspect_err(|_| drop(fs::remove_file(&new)))
 }

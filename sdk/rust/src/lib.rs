@@ -24,6 +24,7 @@ mod host;
 pub mod lan;
 pub mod logging;
 pub mod messaging;
+pub mod mirrored;
 pub mod modbus;
 pub mod mqtt;
 pub mod net;

@@ -5,13 +5,13 @@
 mod tests;
 
 use std::collections::VecDeque;
-use std::io::{self, Write as _};
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use std::{fs, mem};
+use std::{io, mem};
 
 use log::{error, info, warn};
+use sampan_guest::mirrored;
 use sampan_guest::mqtt::wire::topic;
 use sampan_guest::mqtt::{
     Acknowledge, Client, Delivery, Event, Message, Options, Qos, Receipt, Version, is_refusal,
@@ -114,7 +114,15 @@ impl Broker {
         if let Err(error) = client.retry_rejected() {
             warn!(target: "js", "failed to send again the messages that the broker has rejected: {error}");
         }
-        let listed = fs::read_to_string(&settings.filters_file).unwrap_or_default();
+        let dropped = read_filters(&settings.filters_file).unwrap_or_else(|error| {
+            error!(
+                target: "js",
+                "failed to read {}: {error}; filters that the script no longer has may stay subscribed \
+                 until it gets a new client ID",
+                settings.filters_file.display()
+            );
+            Vec::new()
+        });
         let open = |directory: PathBuf| {
             let named = format!("failed to open {}", directory.display());
             // Their entries may take about a quarter of the inbox.
@@ -133,11 +141,7 @@ impl Broker {
             has_skipped: false,
             settings,
             subscriptions: Vec::new(),
-            dropped: listed
-                .split('\0')
-                .filter(|filter| topic::is_filter(filter))
-                .map(str::to_owned)
-                .collect(),
+            dropped,
             receipt: None,
             finished: VecDeque::new(),
             trouble: None,
@@ -167,7 +171,10 @@ impl Broker {
         self.dropped.drain(..self.dropped.len().saturating_sub(MAX_DROPPED));
         self.dropped.iter().try_for_each(|filter| self.client.unsubscribe(filter))?;
         let listed = self.dropped.iter().chain(self.subscriptions.iter().map(|(filter, _)| filter));
-        if let Err(error) = save(&self.settings.filters_file, &listed.cloned().collect::<Vec<_>>().join("\0"))
+        let listed = listed.cloned().collect::<Vec<_>>().join("\0");
+        // The list never shrinks to nothing, so an empty one has nothing to replace.
+        if !listed.is_empty()
+            && let Err(error) = mirrored::write(&self.settings.filters_file, listed.as_bytes())
         {
             warn!(target: "js", "failed to write {}: {error}", self.settings.filters_file.display());
         }
@@ -415,13 +422,13 @@ fn widest(filters: &[String]) -> impl Iterator<Item = &String> {
         .filter(|filter| !filters.iter().any(|other| other != *filter && topic::covers(other, filter)))
 }
 
-/// Replaces a file atomically, unless it has this text.
-fn save(path: &Path, text: &str) -> io::Result<()> {
-    if fs::read_to_string(path).unwrap_or_default() == text {
-        return Ok(());
+/// The filters that an earlier container has listed.
+fn read_filters(path: &Path) -> io::Result<Vec<String>> {
+    let Some(bytes) = mirrored::read(path)? else { return Ok(Vec::new()) };
+    let text = String::from_utf8(bytes).map_err(io::Error::other)?;
+    let filters: Vec<_> = text.split('\0').map(str::to_owned).collect();
+    if !filters.iter().all(|filter| topic::is_filter(filter)) {
+        return Err(io::Error::other("it is damaged"));
     }
-    let mut file = fs::File::create(path.with_extension("new"))?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(path.with_extension("new"), path)
+    Ok(filters)
 }

@@ -1,6 +1,8 @@
 //! The choice of filters, and a session with a mock of a broker.
 
+use std::fs;
 use std::io::Read as _;
+use std::io::Write as _;
 use std::net::TcpListener;
 
 use sampan_guest::mqtt::wire::{Packet, kind};
