@@ -67,7 +67,8 @@ impl Floor {
     /// The floor of a rebuild that is not finished. A damaged file is an error, by which the rebuild begins again.
     pub(crate) fn read(config: &DurableConfig) -> Result<Option<Self>, OpenError> {
         let path = config.rebuilding_file();
-        if !path.exists() {
+        // An error must not pass for a missing file.
+        if matches!(path.try_exists(), Ok(false)) {
             return Ok(None);
         }
         let why = "it is not known what this member had lost".to_owned();

@@ -188,7 +188,7 @@ impl Core {
                 if urgency == Urgency::Renewal =>
             {
                 if self.machine.is_read_only() {
-                    self.room_in_memory(0)?;
+                    self.room_for_renewal()?;
                 }
                 Box::pin(self.apply_unlogged(&proposal.0, refusal)).await?
             }

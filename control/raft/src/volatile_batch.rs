@@ -8,7 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use sampan_store::{Command, Disjoint, Effect, EncodedTxnResponse, Level, StorageError, Txn, TxnResponse};
+use sampan_store::{
+    Command, Disjoint, Effect, EncodedTxnResponse, Level, StorageError, Txn, TxnResponse, Urgency,
+};
 use tokio::sync::oneshot;
 
 use crate::store::{Core, LocalError};
@@ -164,6 +166,10 @@ async fn propose(core: &Core, mut transactions: Vec<Vec<Effect>>) -> Result<u64,
         // Each entry would stay in memory until the next checkpoint, and take a part of the log's reserve.
         Box::pin(core.apply_unlogged(&command, StorageError::NoSpace)).await?
     } else {
+        if core.machine.is_full() && !core.log.is_alone() {
+            // Other members need the entries, so these stop where the reserve of deletions begins.
+            core.room(Urgency::Status, 0).await?;
+        }
         core.reserve().await?;
         core.write(command).await?
     };

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use sampan_join::UniqueName;
-use sampan_util::bounded;
+use sampan_util::{bounded, kept};
 
 use sampan_base::error::{CommandError, WithContext};
 
@@ -47,19 +47,23 @@ fn host() -> String {
 /// Stores the name of a node that joins no cluster, for its next start.
 pub fn store(tls: &Path, name: &str) -> Result<(), CommandError> {
     let path = tls.join(FILE);
-    let text = sampan_util::kept::with_checksum(format!("{name}\n").as_bytes());
-    sampan_base::text_file::replace(&path, &String::from_utf8_lossy(&text), 0o600)
-        .with_context(|| format!("{} cannot be written", path.display()))
+    let text = format!("{name}\n");
+    // The file itself stays as earlier versions read it.
+    let checked = String::from_utf8_lossy(&kept::with_checksum(text.as_bytes())).into_owned();
+    for (path, text) in [(kept::copy_of(&path), checked), (path, text)] {
+        sampan_base::text_file::replace(&path, &text, 0o600)
+            .with_context(|| format!("{} cannot be written", path.display()))?;
+    }
+    Ok(())
 }
 
 /// The stored name. Without its line feed, the file was truncated.
 fn stored(tls: &Path) -> Option<String> {
     let path = tls.join(FILE);
-    let file = sampan_util::kept::read(&path).ok()??;
-    let content = sampan_util::kept::verified(&file)
-        .inspect_err(|error| sampan_util::kept::repaired(&path, error))
-        .ok()?;
-    let (name, _) = std::str::from_utf8(content).ok()?.split_once('\n')?;
+    let copy = kept::read(&kept::copy_of(&path)).ok().flatten();
+    let copy = copy.filter(|copy| kept::has_checksum(copy) && kept::verified(copy).is_ok());
+    let content = copy.or_else(|| kept::read(&path).ok().flatten())?;
+    let (name, _) = std::str::from_utf8(&content).ok()?.split_once('\n')?;
     sampan_api::names::is_dns1123_subdomain(name).is_empty().then(|| name.to_owned())
 }
 

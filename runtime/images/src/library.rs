@@ -419,7 +419,11 @@ impl Destination for Library {
             None => return Ok(None),
             Some(record) if matches!(self.upgrade_of(&record), Upgrade::Replace) => return Ok(None),
             Some(record)
-                if !record.content.blobs.iter().all(|blob| self.is_usable(&self.blob_path(blob))) =>
+                if !record
+                    .content
+                    .blobs
+                    .iter()
+                    .all(|blob| self.is_usable(&self.blob_path(blob)).unwrap_or(true)) =>
             {
                 return Ok(None);
             }

@@ -3,7 +3,7 @@
 //! ```text
 //! <images>/volumes/index.json    names and IDs
 //! <images>/volumes/<hex>/…       an image's files, as its volumes show them
-//! <images>/volumes/<hex>.json    the digest of these files
+//! <images>/volumes/<hex>.json    the digest of these files, with a second copy
 //! <images>/volumes/tmp/…         what is being unpacked
 //! <images>/volumes/lock          held while anything is changed
 //! ```
@@ -48,6 +48,7 @@ pub struct VolumeLibrary {
     list: IndexFile<Files>,
     /// The images whose files this process has found intact.
     checked: parking_lot::Mutex<std::collections::HashSet<Digest>>,
+    failures: parking_lot::Mutex<check::Failures>,
 }
 
 impl VolumeLibrary {
@@ -63,6 +64,7 @@ impl VolumeLibrary {
             list: IndexFile::new(&directory),
             directory,
             checked: parking_lot::Mutex::default(),
+            failures: parking_lot::Mutex::default(),
         })
     }
 
@@ -165,7 +167,7 @@ impl VolumeLibrary {
     fn write(&self, index: &Index<Files>) -> Result<(), LibraryError> {
         self.list.write(index)?;
         for name in durable::names(&self.directory).map_err(LibraryError::io("reading", &self.directory))? {
-            let id = name.to_str().and_then(|name| Digest::from_hex(name.trim_end_matches(".json")));
+            let id = name.to_str().and_then(|name| Digest::from_hex(name.split('.').next()?));
             if id.is_some_and(|id| index.find_by_id(&id).is_none()) {
                 let path = self.directory.join(&name);
                 durable::remove(&path).map_err(LibraryError::io("removing", &path))?;

@@ -402,7 +402,7 @@ async fn watch_api_link(manager: Arc<Manager>, mut link: watch::Receiver<ApiLink
 
 /// The containers that ended only because the node was shut down.
 fn read_interrupted(paths: &Paths) -> HashSet<ContainerId> {
-    kept::read_json(&paths.interrupted()).unwrap_or_default()
+    kept::read_unsynced_json(&paths.interrupted()).ok().flatten().unwrap_or_default()
 }
 
 fn write_interrupted(paths: &Paths, ids: &[ContainerId]) {

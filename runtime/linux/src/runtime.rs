@@ -185,7 +185,8 @@ impl ContainerRuntime for LinuxRuntime {
                 source,
             })?;
         }
-        crate::sub_paths::pin(id, &mut config)
+        let config = crate::sub_paths::pin(id, config)
+            .await
             .map_err(|source| RuntimeError::Io { operation: "mounting a subPath".into(), source })?;
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: id.to_owned(),

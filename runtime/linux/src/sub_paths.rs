@@ -8,6 +8,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use sampan_cri::ContainerConfig;
 
@@ -15,6 +16,7 @@ use crate::system;
 
 /// It is in memory and outside the data directory, so no removal of a pod's files can reach into a mount.
 const ROOT: &str = "/run/sampan-subpaths";
+const BIND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The mounts of one container.
 fn directory(sandbox: &str, container: &str) -> PathBuf {
@@ -22,10 +24,17 @@ fn directory(sandbox: &str, container: &str) -> PathBuf {
 }
 
 /// Binds each `subPath` of a container, and makes its configuration name those places instead.
-pub(crate) fn pin(sandbox: &str, config: &mut ContainerConfig) -> io::Result<()> {
+pub(crate) async fn pin(sandbox: &str, mut config: ContainerConfig) -> io::Result<ContainerConfig> {
     if config.sub_paths.is_empty() {
-        return Ok(());
+        return Ok(config);
     }
+    let sandbox = sandbox.to_owned();
+    // A volume may lie on a file system that hangs.
+    let binding = tokio::task::spawn_blocking(move || bind(&sandbox, &mut config).map(|()| config));
+    tokio::time::timeout(BIND_TIMEOUT, binding).await??
+}
+
+fn bind(sandbox: &str, config: &mut ContainerConfig) -> io::Result<()> {
     // An earlier attempt may not have started.
     release(sandbox, &config.name);
     let directory = directory(sandbox, &config.name);

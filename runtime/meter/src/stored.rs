@@ -10,7 +10,10 @@ use serde::de::DeserializeOwned;
 
 /// The content of a file; the default if it is missing or damaged.
 pub(crate) fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
-    kept::read_json(path).unwrap_or_default()
+    let read = kept::read_unsynced_json(path).inspect_err(|error| {
+        tracing::warn!(path = %path.display(), %error, "failed to read a file of the data plan; ignoring it");
+    });
+    read.ok().flatten().unwrap_or_default()
 }
 
 pub(crate) fn write(path: &Path, content: &impl Serialize, durability: Durability) -> io::Result<()> {

@@ -309,7 +309,7 @@ fn configure(
     config.node_annotations.extend(machine.into_iter().chain(autonomy));
     config.stand_ins = settings.stand_ins;
     let liveness = process.health.liveness();
-    config.stall = Some(Arc::new(move || liveness.problem()));
+    config.stall = Some(Arc::new(move || liveness.stuck()));
     config.server_port = settings.kubelet_port.filter(|port| *port != 0);
     config.server_certificate = Some(node_router.serving_certificate());
     let router = node_router.clone();

@@ -89,7 +89,8 @@ impl Liveness {
         self.stuck().or_else(|| self.conditions.lock().values().find_map(|problem| problem()))
     }
 
-    fn stuck(&self) -> Option<String> {
+    /// A sentence that names the stuck parts, if there are any.
+    pub fn stuck(&self) -> Option<String> {
         let parts = self.parts.lock();
         let is_stuck = |part: &Part| part.waited >= STUCK_AFTER && part.probe.strong_count() > 0;
         let stuck: Vec<&str> =

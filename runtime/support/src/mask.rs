@@ -26,15 +26,16 @@ const MAX_ENCODED_BYTES: usize = 4096;
 const MAX_BLOCKS: usize = 450_000;
 const MAX_NAMES: usize = 20_000;
 
+/// The query of a URL. Events quote that of a probe, also after its pod is gone.
+const QUERY: &str = r#"\?[\w.%~-]+=[^\s"]*"#;
+
 /// The forms of credentials. The one group of each alternative is the secret.
-const CREDENTIALS: [&str; 9] = [
+const CREDENTIALS: [&str; 8] = [
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----((?s:.*?))(?:-----END|\z)",
     r"(eyJ[\w-]{8,}\.[\w-]+\.[\w-]*)",
     r"(K10[0-9a-f]{8,}::[\w:.-]+)",
     r"://[^\s/:@]*:([^\s/]*)@",
     r"://([^\s/:@]+)@",
-    // The query of a URL. Events quote that of a probe, also after its pod is gone.
-    r#"\?([\w.%~-]+=[^\s"]*)"#,
     r"(?i:authorization\W{1,4}\w+|bearer)[ \t]+([\w.~+/=-]{8,})",
     r#"(?i:password|passwd|passphrase|secret|token|(?:api|access|secret|private)[_-]?key|signature|[?&]sig|[?&]key)(?:="?|":[ \t]?")([^\s"&]+)"#,
     r#"(?i:(?:password|passwd|passphrase):|--[\w-]*(?:password|secret|token|-key))[ \t]+"?([^\s"-][^\s"]*)"#,
@@ -46,6 +47,7 @@ pub(crate) struct Masker {
     /// By a hash of a block's first four bytes: a bit for each length that such a block has.
     lengths: Vec<u32>,
     credentials: Regex,
+    query: Regex,
     /// The hashes of objects' names.
     names: HashSet<u64>,
     is_overfull: bool,
@@ -66,6 +68,7 @@ impl Masker {
             blocks: HashSet::new(),
             lengths: vec![0; 1 << 16],
             credentials: RegexBuilder::new(&CREDENTIALS.join("|")).unicode(false).build()?,
+            query: RegexBuilder::new(QUERY).unicode(false).build()?,
             names: HashSet::new(),
             is_overfull: false,
         })
@@ -166,7 +169,8 @@ impl Masker {
     pub(crate) fn mask(&self, text: &[u8]) -> String {
         let mut hidden = vec![false; text.len()];
         let blocks = (0..text.len()).filter_map(|at| Some(at..at + self.block_at(text.get(at..)?)?));
-        for found in blocks.chain(self.credentials_in(text)) {
+        let queries = self.query.find_iter(text).map(|query| query.start() + 1..query.end());
+        for found in blocks.chain(self.credentials_in(text)).chain(queries) {
             // A whole block may be part of a longer value, whose other blocks are cut off or broken by a line's end.
             let margin = if found.len() == BLOCK { BLOCK } else { 0 };
             let before = text.get(..found.start).unwrap_or_default().iter().rev();

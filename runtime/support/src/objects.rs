@@ -143,6 +143,7 @@ pub(crate) fn learn_pod(value: &Value, masker: &mut Masker, secrets: &mut Vec<St
                     masker.learn_private(value.as_bytes());
                 }
             }
+            "status" | "managedFields" => {}
             "annotations" => {
                 for (name, value) in member.as_object().into_iter().flatten() {
                     let value = value.as_str().unwrap_or_default().as_bytes();

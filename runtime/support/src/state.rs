@@ -88,7 +88,7 @@ impl SecretCoverage {
             }
             "pods" => {
                 let mut secrets = Vec::new();
-                objects::learn_pod(object.get("spec").unwrap_or(&Value::Null), masker, &mut secrets);
+                objects::learn_pod(object, masker, &mut secrets);
                 self.pods
                     .entry(name)
                     .or_default()

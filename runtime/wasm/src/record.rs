@@ -337,7 +337,7 @@ fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
         if !path.is_file() {
             continue;
         }
-        match kept::read_json(&path) {
+        match kept::read_unsynced_json(&path)? {
             Some(record) => records.push(record),
             None => drop(fs::remove_file(&path)),
         }

@@ -9,7 +9,8 @@
 //! seal.keys              the store's keys, where a server joined one that seals values
 //! ```
 //!
-//! The key is the machine's identity; it and `cluster.json` have second copies. Any other one of these files may be lost: see [`Joined::is_complete`].
+//! The key is the machine's identity; it and `cluster.json` have second copies.
+//! Any other one of these files may be lost: see [`Joined::is_complete`].
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -104,6 +104,8 @@ pub(super) struct Writer {
     /// The newest committed entry that the log records.
     committed: Option<RaftLogId>,
     failed: bool,
+    /// Whether the machine has been told of a write that is tried again.
+    has_error: bool,
 }
 
 /// What is written together.
@@ -147,6 +149,7 @@ impl Writer {
             put_off: Vec::new(),
             committed: None,
             failed: false,
+            has_error: false,
         }
     }
 
@@ -284,7 +287,7 @@ impl Writer {
         loop {
             match self.append_chunks() {
                 Ok(()) => {
-                    if failures.count > 0 {
+                    if std::mem::take(&mut self.has_error) {
                         tracing::info!("the store's log can be written again");
                         self.record_error(None);
                     }
@@ -317,6 +320,7 @@ impl Writer {
                         is_media_error(&error) && self.background == Background::Threads && !ending;
                     match failures.next_pause() {
                         Some(pause) if may_retry => {
+                            self.has_error = true;
                             self.record_error(Some(&error));
                             std::thread::sleep(pause);
                         }

@@ -1,4 +1,4 @@
-//! Background tasks of a member: purges the log that checkpoints cover, and compacts history.
+//! Background tasks of a member: purges the log that checkpoints cover, compacts history, and gives up the lead on a full device.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -63,6 +63,26 @@ type DataMetrics = openraft::alias::WatchReceiverOf<
 
 fn snapshot_covers(metrics: &DataMetrics, upto: u64) -> bool {
     metrics.borrow_watched().snapshot.is_some_and(|snapshot| snapshot.index >= upto)
+}
+
+/// The first and the longest pause after a leader with a full device has handed over.
+const HAND_OVER_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(3_600));
+
+/// Hands leadership over while this member's device is full: as the leader it would refuse the writes of all. The pause
+/// grows, because the others may be full too.
+pub(super) async fn hand_over_when_full(core: Arc<Core>) {
+    let (first, longest) = HAND_OVER_PAUSES;
+    let (mut pause, mut due) = (first, Instant::now());
+    loop {
+        tokio::time::sleep(first).await;
+        if !core.machine.is_full() {
+            (pause, due) = (first, Instant::now());
+        } else if Instant::now() >= due && core.leadership.borrow().mine {
+            Box::pin(crate::membership::hand_over(&core)).await;
+            due = Instant::now() + pause;
+            pause = longest.min(pause * 4);
+        }
+    }
 }
 
 /// How long a cut that no member asks for stays, about.

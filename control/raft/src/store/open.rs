@@ -175,6 +175,7 @@ impl RaftStore {
             sampan_util::spawn(pacemaker::run(Arc::clone(core))),
             sampan_util::spawn(keeper::purge(Arc::clone(core))),
             sampan_util::spawn(keeper::forget(Arc::clone(core))),
+            sampan_util::spawn(keeper::hand_over_when_full(Arc::clone(core))),
             sampan_util::spawn(level::run(Arc::clone(core))),
             sampan_util::spawn(record_group(Arc::clone(core))),
             sampan_util::spawn(volatile_sync::run(Arc::clone(core))),

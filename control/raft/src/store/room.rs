@@ -38,7 +38,7 @@ fn needed_headroom(urgency: Urgency, bytes: usize, reserve: usize) -> usize {
 
 impl Core {
     /// Refuses a write of so many bytes if there is no space for it.
-    pub(super) async fn room(&self, urgency: Urgency, bytes: usize) -> Result<(), LocalError> {
+    pub(crate) async fn room(&self, urgency: Urgency, bytes: usize) -> Result<(), LocalError> {
         if self.machine.is_read_only() {
             return Err(StorageError::ReadOnly.into());
         }
@@ -59,14 +59,24 @@ impl Core {
 
     /// Refuses a write that would be kept in memory only, and holds so many bytes there, once the limits are reached.
     pub(super) fn room_in_memory(&self, bytes: usize) -> Result<(), StorageError> {
+        let add = |held: usize| held.checked_add(bytes).filter(|sum| *sum <= MAX_UNSAVED);
+        let fits = self.log.is_alone()
+            && self.revisions_left() > 0
+            && self.unsaved.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        if fits { Ok(()) } else { Err(StorageError::ReadOnly) }
+    }
+
+    /// Refuses the renewal of a lease in memory once half of the revisions are used: the node's own lease needs the rest.
+    pub(super) fn room_for_renewal(&self) -> Result<(), StorageError> {
+        if self.revisions_left() > SKIPPED / 4 { Ok(()) } else { Err(StorageError::ReadOnly) }
+    }
+
+    /// How many more revisions may be used on a read-only device.
+    fn revisions_left(&self) -> u64 {
         let status = self.machine.status();
         let last =
             self.unsaved.last_revision.get_or_init(|| status.revision.max(status.reserved) + SKIPPED / 2);
-        let add = |held: usize| held.checked_add(bytes).filter(|sum| *sum <= MAX_UNSAVED);
-        let fits = self.log.is_alone()
-            && status.revision < *last
-            && self.unsaved.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
-        if fits { Ok(()) } else { Err(StorageError::ReadOnly) }
+        last.saturating_sub(status.revision)
     }
 
     /// Before a member leads: skips the revisions of the writes that its log has lost.

@@ -197,11 +197,23 @@ impl DataDir {
 
     /// Moves tables and log aside, as evidence.
     pub(super) fn set_aside(&self) -> io::Result<()> {
-        let aside = self.make_aside_directory()?;
+        self.move_database(&self.make_aside_directory()?)
+    }
+
+    /// The same for a database that other members have too. It replaces the last such one, so that a card which fails
+    /// again and again does not fill up.
+    pub(super) fn set_replica_aside(&self) -> io::Result<()> {
+        let aside = self.path.join(format!("{DAMAGED_PREFIX}replica"));
+        remove(std::fs::remove_dir_all(&aside))?;
+        std::fs::DirBuilder::new().mode(0o700).create(&aside)?;
+        self.move_database(&aside)
+    }
+
+    fn move_database(&self, aside: &Path) -> io::Result<()> {
         for name in [WAL_DIR, TABLES_FILE] {
             remove(std::fs::rename(self.path.join(name), aside.join(name)))?;
         }
-        sync_directory(&aside)?;
+        sync_directory(aside)?;
         sync_directory(&self.path)
     }
 }

@@ -104,6 +104,9 @@ pub enum KeyFileFault {
     /// The ID of a key that does not open its proof.
     #[error("has a different key {0} from the one that values are sealed with")]
     DifferentKey(u32),
+    /// The file and its second copy are both key files, and no proof tells which one is right.
+    #[error("differs from its second copy, and nothing tells which one is right; move the wrong one away")]
+    DiffersFromCopy,
     /// A key could not be generated or used.
     #[error("{0}")]
     Cipher(Box<StorageError>),

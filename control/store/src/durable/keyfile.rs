@@ -34,18 +34,24 @@ pub(super) fn load_or_make(
     let is_intact =
         |content: &[u8]| ring_of(content).is_some_and(|ring| check_proofs(&ring, &proofs).is_ok());
     let content = kept::read_with_copy(path, &is_intact).map_err(|source| OpenError::io(path, source))?;
-    let mut ring = None;
-    if let Some(content) = &content {
-        ring = Some(ring_of(content).ok_or_else(|| problem(KeyFileFault::Malformed))?);
+    let mut found = None;
+    if let Some(content) = content {
+        let ring = ring_of(&content).ok_or_else(|| problem(KeyFileFault::Malformed))?;
+        let copy = kept::read(&kept::copy_of(path)).ok().flatten();
+        // Without proofs, nothing tells which of the two has the right digits.
+        if proofs.is_empty() && copy.is_some_and(|copy| copy != content && is_intact(&copy)) {
+            return Err(problem(KeyFileFault::DiffersFromCopy));
+        }
+        found = Some((ring, content));
         let mode = std::fs::metadata(path).map_or(0, |file| file.permissions().mode());
         if mode & 0o077 != 0 {
             return Err(problem(KeyFileFault::Permissions(mode & 0o777)));
         }
     }
-    match (ring, proofs.is_empty(), wanted) {
-        (Some(ring), _, _) => {
+    match (found, proofs.is_empty(), wanted) {
+        (Some((ring, content)), _, _) => {
             check_proofs(&ring, &proofs).map_err(problem)?;
-            kept::keep_with_copy(path, &content.unwrap_or_default());
+            kept::keep_with_copy(path, &content);
             if wanted == Sealing::Yes {
                 prove(dir, &ring)?;
             }

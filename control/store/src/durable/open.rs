@@ -33,7 +33,7 @@ pub(super) fn open(config: DurableConfig) -> Result<Opened, OpenError> {
 /// tables are missing or empty.
 pub(super) fn open_empty(config: DurableConfig) -> Result<Opened, OpenError> {
     let dir = DataDir::take(&config.dir, config.level)?;
-    dir.set_aside().map_err(|error| OpenError::io(dir.path(), error))?;
+    dir.set_replica_aside().map_err(|error| OpenError::io(dir.path(), error))?;
     let path = dir.tables();
     let disk = Disk::new(config.faults.clone());
     Tables::create(&path, &disk, config.redb_cache_bytes)

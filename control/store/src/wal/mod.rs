@@ -263,7 +263,12 @@ impl Wal {
         if let Err(error) = segment.append(&whole.bytes) {
             // Whatever it holds is void: the next segment's head says where the log ended.
             drop(segment);
-            self.segments.recycle(number);
+            if sampan_util::kept::is_media_error(&error) {
+                // As a spare it would be the next one again.
+                self.segments.remove(number);
+            } else {
+                self.segments.recycle(number);
+            }
             return Err(error);
         }
         if let Some(full) = self.current.replace(segment) {

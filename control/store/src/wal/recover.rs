@@ -25,6 +25,7 @@ pub(super) fn recover(
     let mut full = VecDeque::new();
     // The last segment, if it has a head: its number, its length in use, and its chain.
     let mut last_used = None;
+    let mut last_gap = None;
     let mut place: Option<(PathBuf, String)> = None;
     for (number, scan) in scan_all(&segments, &numbers, end)? {
         let path = segments.path(number);
@@ -38,6 +39,7 @@ pub(super) fn recover(
                 }
                 Item::Gap(offset) => {
                     replay.gap();
+                    last_gap = Some((number, *offset as u64));
                     place = Some((path.clone(), format!("records from byte {offset} on are broken")));
                 }
             }
@@ -57,7 +59,9 @@ pub(super) fn recover(
         last_number = end.segment;
     }
 
-    let Replayed { state, entries, jump, had_gap, lost } = replay.finish(end.map(|end| end.state), installed);
+    // After a power cut the recorded end may lag, and then says nothing of what the gap held.
+    let recorded = end.filter(|end| Some((end.segment, end.offset)) > last_gap).map(|end| end.state);
+    let Replayed { state, entries, jump, had_gap, lost } = replay.finish(recorded, installed);
     if had_gap {
         place.get_or_insert((dir, format!("it ends before entry {applied}, which the tables hold")));
     }

@@ -39,8 +39,8 @@ pub(super) struct Replay {
 /// What was seen behind a gap.
 #[derive(Default)]
 struct Gap {
-    /// The index of the last entry that is known to have existed.
-    last: Option<u64>,
+    /// The newest entry that is known to have existed.
+    last: Option<LogId>,
     payloads: Vec<Bytes>,
 }
 
@@ -60,10 +60,9 @@ impl Replay {
     }
 
     /// Notes that records are missing here.
-    pub(super) fn gap(&mut self) -> &mut Self {
+    pub(super) fn gap(&mut self) {
         self.had_gap = true;
         self.gap.get_or_insert_default();
-        self
     }
 
     pub(super) fn record(&mut self, record: &Record) -> Result<(), Disorder> {
@@ -91,9 +90,11 @@ impl Replay {
             self.truncate_after(head.last);
             self.gap = None;
         } else if head.last.index > self.applied.index {
-            self.gap().see_entry(head.last);
+            self.gap();
+            self.see_entry(head.last);
         } else if self.started || self.gap.is_some() {
-            self.gap().begin_at_tables();
+            self.gap();
+            self.begin_at_tables();
         } else {
             self.started = true;
             self.begins_after = head.last;
@@ -129,7 +130,7 @@ impl Replay {
 
     fn see_entry(&mut self, id: LogId) {
         if let Some(gap) = &mut self.gap {
-            gap.last = gap.last.max(Some(id.index));
+            gap.last = gap.last.max(Some(id));
         }
         // Whoever has an entry of a term must never vote in that term again.
         self.see_vote(Some(Vote { term: id.term, node: 0, committed: false }));
@@ -148,7 +149,7 @@ impl Replay {
         }
     }
 
-    /// Ends the replay. `recorded` is the state in the file `end`; `installed` is as for [`super::Wal::open`].
+    /// Ends the replay. `recorded` is the state in the file `end`, if that is newer than the last gap; `installed` is as for [`super::Wal::open`].
     pub(super) fn finish(mut self, recorded: Option<LogState>, installed: LogId) -> Replayed {
         let applied = self.applied;
         let is_short = self.state.last.index < applied.index;
@@ -170,9 +171,12 @@ impl Replay {
         let mut state = self.state;
         let lost = self.gap.and_then(|gap| {
             // Evidence that ends before the tables does not say where the log ended.
-            let count = match gap.last.filter(|last| *last >= applied.index) {
-                Some(last) if last <= state.last.index => return None,
-                last => last.map(|last| last - state.last.index),
+            let count = match gap.last.filter(|last| last.index >= applied.index) {
+                Some(last) if last <= state.last => return None,
+                // A later term may have replaced entries, and then their number is not known.
+                last => {
+                    last.and_then(|last| last.index.checked_sub(state.last.index)).filter(|count| *count > 0)
+                }
             };
             Some(LostEntries { after: state.last, count, payloads: gap.payloads })
         });

@@ -2,11 +2,17 @@
 //!
 //! An intact file always wins over its copy, because a user or an earlier version may have replaced it on purpose.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{is_media_error, repaired};
+use parking_lot::Mutex;
+
+use super::{is_media_error, read, repaired};
 use crate::{bounded, file};
+
+/// The checksums of the contents that this process has checked and kept.
+static KEPT: Mutex<BTreeMap<PathBuf, u32>> = Mutex::new(BTreeMap::new());
 
 /// The path of a file's second copy.
 #[must_use]
@@ -35,11 +41,38 @@ pub fn read_with_copy(path: &Path, is_intact: &dyn Fn(&[u8]) -> bool) -> io::Res
     }
 }
 
+/// The content of a file for those who cannot check it; `None` if it is missing. If its copy differs, the one counts that
+/// this process has kept. Writes nothing.
+///
+/// # Errors
+/// Also if the two differ, and this process has kept neither.
+pub fn read_as_kept(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let content = read(path)?;
+    let Some(copy) = read(&copy_of(path))?.filter(|copy| Some(copy) != content.as_ref()) else {
+        return Ok(content);
+    };
+    let kept = KEPT.lock().get(path).copied();
+    if content.as_deref().is_some_and(|content| Some(crc32fast::hash(content)) == kept) {
+        return Ok(content);
+    }
+    if content.is_none() || Some(crc32fast::hash(&copy)) == kept {
+        repaired(path, "it is missing, or has changed since the start");
+        return Ok(Some(copy));
+    }
+    let why = format!("{} differs from its second copy; a start of the server repairs it", path.display());
+    Err(io::Error::new(io::ErrorKind::InvalidData, why))
+}
+
 /// Makes a private file and its copy hold this content; writes only those that differ. A failure is logged: the disk may
 /// be full or read-only, and the next start tries again.
 pub fn keep_with_copy(path: &Path, content: &[u8]) {
     let holds = |path: &Path| bounded::read_small(path).is_ok_and(|held| held == content);
     let copy = copy_of(path);
+    KEPT.lock().insert(path.to_owned(), crc32fast::hash(content));
+    if holds(&copy) && !holds(path) {
+        // It may be another cluster's key that a user has put there, and the only one.
+        drop(std::fs::rename(path, path.with_added_extension("damaged")));
+    }
     if !holds(path)
         && let Err(error) = file::replace_private(path, content)
     {
@@ -59,6 +92,22 @@ pub fn keep_with_copy(path: &Path, content: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_running_process_knows_which_of_the_two_is_right_and_overwrites_no_key() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("key");
+        for damaged in [copy_of(&path), path.clone()] {
+            keep_with_copy(&path, b"key 1");
+            std::fs::write(damaged, "key 3").unwrap();
+            assert_eq!(read_as_kept(&path).unwrap().unwrap(), b"key 1");
+        }
+        keep_with_copy(&path, b"key 1");
+        assert_eq!(std::fs::read(path.with_extension("damaged")).unwrap(), b"key 3");
+        std::fs::write(&path, "key 2").unwrap();
+        std::fs::write(copy_of(&path), "key 3").unwrap();
+        assert!(read_as_kept(&path).is_err());
+    }
 
     #[test]
     fn the_copy_counts_only_if_the_file_is_damaged() {

@@ -16,8 +16,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use checksum::{from_json, has_checksum, to_json, verified, with_checksum};
-pub use copy::{copy_of, keep_with_copy, read_with_copy};
-pub use report::{Finding, Outcome, describe_loss, findings, lost, lost_as, repaired};
+pub use copy::{copy_of, keep_with_copy, read_as_kept, read_with_copy};
+pub use report::{Finding, Outcome, cured, describe_loss, findings, lost, lost_as, repaired};
 
 use crate::{bounded, file};
 
@@ -55,6 +55,25 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
         }
     };
     from_json(&content).inspect_err(|error| repaired(path, error)).ok()
+}
+
+/// The same for a file that is written without a sync. A power cut may leave it empty, short or zeroed, which is no sign
+/// of a failing card.
+///
+/// # Errors
+/// Those that say nothing about the file's content.
+pub fn read_unsynced_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    let Some(content) = read(path)? else { return Ok(None) };
+    let error = match from_json(&content) {
+        Ok(value) => return Ok(Some(value)),
+        Err(error) => error,
+    };
+    if has_checksum(&content) && !content.contains(&0) {
+        repaired(path, error);
+    } else {
+        tracing::warn!(path = %path.display(), %error, "a file is incomplete, as after a power cut, and is ignored");
+    }
+    Ok(None)
 }
 
 /// Replaces a private file durably by a value and its checksum.

@@ -60,6 +60,11 @@ pub fn lost_as(path: &Path, message: String) {
     record(Outcome::Lost, path, message);
 }
 
+/// Ends the loss of a file that has passed its check after all: its read error has passed.
+pub fn cured(path: &Path) {
+    FINDINGS.lock().retain(|finding| finding.path != path || finding.outcome != Outcome::Lost);
+}
+
 /// A sentence with a damaged file, what is lost with it, and the cure.
 pub fn describe_loss(path: &Path, why: impl Display) -> String {
     let loss = table::find(path).and_then(|row| row.loss).unwrap_or("its content is lost");

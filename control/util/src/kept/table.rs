@@ -32,17 +32,23 @@ pub const CHECKED: &[Row] = &[
         patterns: &[
             "db/wal/end",
             "db/sealed",
-            "db/format",
             "db/members.json",
             "db/rebuilding.json",
             "db/restored.json",
-            "db/forced.json",
             "db/sole",
             "db/joining",
         ],
         check: "a checksum, or a comparison with the database",
         repair: Some("it is written again"),
         loss: None,
+    },
+    Row {
+        patterns: &["db/format", "db/forced.json"],
+        check: "its form",
+        repair: Some("it is written again"),
+        loss: Some(
+            "if it names a newer format, or is needed for --force-new-cluster, the server stops; remove it",
+        ),
     },
     Row {
         patterns: &["db/state.redb"],
@@ -187,7 +193,7 @@ pub const CHECKED: &[Row] = &[
         patterns: &["runtime/messages/**"],
         check: "a checksum",
         repair: Some("a session's record is written again"),
-        loss: Some("the stored message is discarded; its sender must publish it again"),
+        loss: Some("its message is lost; have it sent again, and remove the file"),
     },
     Row {
         patterns: &["runtime/meter/*"],
@@ -214,6 +220,7 @@ pub const UNCHECKED: &[&str] = &[
     "db/lock",
     "db/wal/*.spare",
     "db/damaged-*/**",
+    "db/*.damaged",
     "tls/*.damaged",
     "replaced-*/**",
     "images/lock",

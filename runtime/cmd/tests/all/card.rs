@@ -20,6 +20,7 @@ use crate::cluster::{TEST_TIMEOUT, client_of, is_ready};
 use crate::damage::files;
 use crate::machine::{Machine, path, write};
 use crate::preload;
+use crate::releases::{App, Site, Vendor};
 use crate::unattended::gateway;
 
 const MAPS: usize = 20;
@@ -71,6 +72,17 @@ impl Fault {
         std::fs::write(file, content).unwrap();
         std::fs::set_permissions(file, permissions).unwrap();
         None
+    }
+
+    /// Whether this fault may cost the content of a file: it has no second copy, and cannot be made or corrected.
+    fn may_lose(self, file: &Path) -> bool {
+        let is_json = file.extension().is_some_and(|extension| extension == "json" || extension == "copy");
+        let is_image =
+            !is_json && ["images/blobs", "images/volumes"].iter().any(|place| file.starts_with(place));
+        let is_log = file.extension().is_some_and(|extension| extension == "wal") && self != Self::FlippedBit;
+        let is_unique =
+            is_image || is_log || file.starts_with("db/state.redb") || file.starts_with("runtime/bundles");
+        is_unique && !self.passes()
     }
 
     fn passes(self) -> bool {
@@ -171,13 +183,16 @@ impl Subject {
         if fault.passes() {
             self.machine.set_environment(Vec::new());
         }
-        let may_be_lost = !fault.passes() && table::find(file).is_some_and(|row| row.loss.is_some());
+        let may_be_lost = fault.may_lose(file);
         let outcome = self.judge(&damaged, may_be_lost).await;
         outcome.map_err(|why| format!("{why}\n{}", &self.machine.errors()[earlier..]))
     }
 
     async fn judge(&mut self, damaged: &Path, may_be_lost: bool) -> Result<(), String> {
-        let is_named = |text: &str| may_be_lost && text.contains(damaged.to_str().unwrap());
+        // An image volume is named by its directory.
+        let is_volume = |path: &&Path| path.parent().is_some_and(|parent| parent.ends_with("images/volumes"));
+        let named = damaged.ancestors().find(is_volume).unwrap_or(damaged);
+        let is_named = |text: &str| may_be_lost && text.contains(named.to_str().unwrap());
         let deadline = Instant::now() + TEST_TIMEOUT / 2;
         let mut has_restarted = false;
         loop {
@@ -208,7 +223,7 @@ impl Subject {
                 }
             } else if is_named(&said) && said.contains("could not be repaired") {
                 if self.condition().await.is_some_and(|message| is_named(&message)) {
-                    return Ok(());
+                    return self.pod_has_its_files().await.unwrap_or(Ok(()));
                 }
                 "the node's condition"
             } else {
@@ -288,6 +303,9 @@ async fn filled_server() -> (Machine, kube::Client) {
 
 async fn damage_a_server(stride: usize) {
     let (server, client) = filled_server().await;
+    let vendor = Vendor::new();
+    Site(client.clone()).configure(json!({"minReady": "0s"})).await;
+    assert_eq!(vendor.apply(&vendor.make("1", App::Works), &server.data_dir(), &["--wait"]), None);
     let failures = Subject::new(server, client).await.failures(stride).await;
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -58,7 +58,7 @@ impl Cache {
         let path = self.path(key, &digest);
         let file = File::open(&path).ok()?;
         let Some(content) = codec::content(&file).ok().filter(|content| content.digest == digest) else {
-            sampan_util::kept::repaired(&path, "it does not match its digest");
+            tracing::warn!(path = %path.display(), "removing a damaged file from the cache for nodes");
             let _ = durable::remove(&path);
             return None;
         };

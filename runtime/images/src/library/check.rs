@@ -1,5 +1,7 @@
 //! Checks an image's blobs when this process first uses them, and repairs what it can.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use sampan_util::kept;
@@ -22,47 +24,44 @@ impl Library {
     /// imported image is reported all the same, because nobody else has it.
     ///
     /// # Errors
-    /// [`LibraryError::Damaged`].
+    /// [`LibraryError::Damaged`]; those of the file system that say nothing about a file's content.
     pub fn check(&self, image: &StoredImage) -> Result<(), LibraryError> {
         for module in image.modules() {
             if let ModuleBytes::File(path) = &module.bytes
                 && !image.pulled
-                && !self.is_usable(path)
+                && !self.is_usable(path)?
             {
                 kept::lost(path, format_args!("it is a module of {}, and {MISMATCH}", name_of(image)));
             }
         }
         let configs = std::iter::once(&image.config).chain(image.others.iter().map(|other| &other.config));
-        let mut archives = configs.filter_map(|config| config.files.as_deref());
-        let Some(damaged) = archives.find(|archive| !self.is_usable(archive)) else { return Ok(()) };
-        let why = format!("it has the files of {}, and {MISMATCH}", name_of(image));
-        if image.pulled {
-            kept::repaired(damaged, why);
-            return Err(LibraryError::Damaged(format!(
-                "{} is damaged, and is pulled again",
-                damaged.display()
-            )));
+        for archive in configs.filter_map(|config| config.files.as_deref()) {
+            if !self.is_usable(archive)? {
+                return Err(report(image, archive));
+            }
         }
-        Err(LibraryError::Damaged(kept::lost(damaged, why)))
+        Ok(())
     }
 
     /// Whether the blob in this file is intact, or could be replaced. Only a success is remembered: another process may
     /// import the image again.
-    pub(super) fn is_usable(&self, path: &Path) -> bool {
+    pub(super) fn is_usable(&self, path: &Path) -> Result<bool, LibraryError> {
         let Some(digest) = path.file_name().and_then(|name| Digest::from_hex(name.to_str()?)) else {
-            return false;
+            return Ok(false);
         };
         if self.checked.lock().contains(&digest) {
-            return true;
+            return Ok(true);
         }
-        if !self.has(&digest) {
+        // A read error may pass, and a pulled image is deleted for its damage.
+        if !matches_digest(path, &digest)? && !matches_digest(path, &digest)? {
             if !self.copy_spare(digest) {
-                return false;
+                return Ok(false);
             }
             kept::repaired(path, MISMATCH);
         }
+        kept::cured(path);
         self.checked.lock().insert(digest);
-        true
+        Ok(true)
     }
 
     fn copy_spare(&self, digest: Digest) -> bool {
@@ -71,6 +70,24 @@ impl Library {
         };
         path.exists() && self.lock().is_ok_and(|_lock| self.adopt(&Blob { digest, size: 0, path }).is_ok())
     }
+}
+
+fn matches_digest(path: &Path, digest: &Digest) -> Result<bool, LibraryError> {
+    match File::open(path).and_then(|mut file| Digest::of_reader(&mut file)) {
+        Ok((found, _)) => Ok(found == *digest),
+        Err(error) if error.kind() == ErrorKind::NotFound || kept::is_media_error(&error) => Ok(false),
+        Err(error) => Err(LibraryError::io("reading", path)(error)),
+    }
+}
+
+/// Reports the damaged archive of an image's files.
+fn report(image: &StoredImage, archive: &Path) -> LibraryError {
+    let why = format!("it has the files of {}, and {MISMATCH}", name_of(image));
+    if image.pulled {
+        kept::repaired(archive, why);
+        return LibraryError::Damaged(format!("{} is damaged, and is pulled again", archive.display()));
+    }
+    LibraryError::Damaged(kept::lost(archive, why))
 }
 
 fn name_of(image: &StoredImage) -> &str {

@@ -2,11 +2,11 @@
 //!
 //! An image's ID does not cover its unpacked files, so the digest of their archive is stored beside them, as `<hex>.json`.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use sampan_util::kept;
 
@@ -22,6 +22,12 @@ pub(crate) enum FileState {
     /// They are damaged, and the image can be pulled again.
     ToPull,
 }
+
+/// For how long files that were found damaged are not read again, unless they are replaced.
+const RECHECK_AFTER: Duration = Duration::from_secs(300);
+
+/// The images that were found damaged: when, and the modification time of their directory.
+pub(super) type Failures = HashMap<Digest, (Instant, Option<SystemTime>)>;
 
 impl VolumeLibrary {
     pub(super) fn digest_file(&self, id: &Digest) -> PathBuf {
@@ -59,19 +65,41 @@ impl VolumeLibrary {
         if self.checked.lock().contains(id) {
             return Ok(true);
         }
-        let found = match digest_of(&place) {
-            Ok(found) => found,
+        // Pods that share an image wait for one check.
+        let mut failures = self.failures.lock();
+        if self.checked.lock().contains(id) {
+            return Ok(true);
+        }
+        let modified = place.metadata().and_then(|directory| directory.modified()).ok();
+        if failures.get(id).is_some_and(|(at, then)| *then == modified && at.elapsed() < RECHECK_AFTER) {
+            return Ok(false);
+        }
+        // A read error may pass.
+        let matches = || self.matches_digest(id).map_err(LibraryError::io("reading", &place));
+        if !matches()? && !matches()? {
+            failures.insert(*id, (Instant::now(), modified));
+            return Ok(false);
+        }
+        failures.remove(id);
+        kept::cured(&place);
+        self.checked.lock().insert(*id);
+        Ok(true)
+    }
+
+    fn matches_digest(&self, id: &Digest) -> io::Result<bool> {
+        let found = match digest_of(&self.directory.join(id.hex())) {
+            Ok(found) => kept::to_json(&found)?,
             Err(error) if kept::is_media_error(&error) => return Ok(false),
-            Err(error) => return Err(LibraryError::io("reading", &place)(error)),
+            Err(error) => return Err(error),
         };
         let file = self.digest_file(id);
-        match kept::read_json::<Digest>(&file) {
-            Some(recorded) if recorded != found => return Ok(false),
-            Some(_) => {}
-            // Earlier versions recorded none. A disk that does not take it must not keep pods from starting.
-            None => drop(kept::write_json(&file, &found)),
+        let is_intact =
+            |content: &[u8]| kept::from_json::<Digest>(content).is_ok() && kept::has_checksum(content);
+        // Earlier versions recorded none.
+        if kept::read_with_copy(&file, &is_intact)?.is_some_and(|recorded| recorded != found) {
+            return Ok(false);
         }
-        self.checked.lock().insert(*id);
+        kept::keep_with_copy(&file, &found);
         Ok(true)
     }
 
@@ -79,7 +107,9 @@ impl VolumeLibrary {
     pub(super) fn put_in_place(&self, from: &Path, id: &Digest) -> io::Result<()> {
         let place = self.directory.join(id.hex());
         crate::system::sync_tree(from)?;
-        kept::write_json(&self.digest_file(id), &digest_of(from)?)?;
+        let (file, digest) = (self.digest_file(id), kept::to_json(&digest_of(from)?)?);
+        sampan_util::file::replace_private(&file, &digest)?;
+        kept::keep_with_copy(&file, &digest);
         if place.is_dir() {
             // Running pods have mounted this directory, so it stays, and only its content is replaced.
             replace_content(from, &place)?;
@@ -95,7 +125,8 @@ impl VolumeLibrary {
     /// Whether an image that is imported or pulled again needs the new files.
     pub(super) fn needs_files(&self, from: &Path, id: &Digest) -> bool {
         self.checked.lock().remove(id);
-        if kept::read_json::<Digest>(&self.digest_file(id)).is_some() {
+        self.failures.lock().remove(id);
+        if self.digest_file(id).exists() {
             return !self.is_intact(id).unwrap_or(false);
         }
         // Without a recorded digest, only the new files can tell.

@@ -165,6 +165,29 @@ pub async fn ensure_volume(
     images.path(&info.id).ok_or_else(|| SetUpError::ImageRemoved(image.to_owned()))
 }
 
+/// Checks the files that a pod's volume had before the node's restart, and fetches the same image again if they are damaged.
+pub async fn restore_volume(
+    context: &Context,
+    pod: &Pod,
+    source: &ImageVolumeSource,
+    files: PathBuf,
+) -> Result<PathBuf, SetUpError> {
+    let Some(images) = context.config.images.volumes() else { return Ok(files) };
+    // The directory is named after its image.
+    let id = format!("sha256:{}", files.file_name().unwrap_or_default().display());
+    if images.prepare(&id).await.is_ok() {
+        return Ok(files);
+    }
+    let mut source = source.clone();
+    let listed = images.list().await.unwrap_or_default();
+    let mut names = listed.into_iter().filter(|image| image.id == id).flat_map(|image| image.names);
+    // The tag may refer to another image by now.
+    if let Some(pinned) = names.find(|name| name.contains('@')) {
+        source.reference = Some(pinned);
+    }
+    ensure_volume(context, pod, &source).await
+}
+
 /// The work on the image of a container, or of a volume.
 #[derive(Clone, Copy)]
 struct ImagePuller<'a> {

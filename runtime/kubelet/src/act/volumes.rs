@@ -53,22 +53,13 @@ async fn images(context: &Context, pod: &Pod) -> Result<ImageFiles, VolumeError>
     for volume in volumes.iter().filter(|volume| used.contains(volume.name.as_str())) {
         let Some(source) = &volume.image else { continue };
         let files = match image_volume::linked_files(&context.paths, spec::uid(pod), &volume.name) {
-            Some(files) if is_intact(context, &files).await => files,
-            _ => image::ensure_volume(context, pod, source)
-                .await
-                .map_err(|source| VolumeError { volume: volume.name.clone(), source })?,
+            Some(files) => image::restore_volume(context, pod, source, files).await,
+            None => image::ensure_volume(context, pod, source).await,
         };
+        let files = files.map_err(|source| VolumeError { volume: volume.name.clone(), source })?;
         images.insert(volume.name.clone(), files);
     }
     Ok(images)
-}
-
-/// Whether the files that a pod had before the node's restart are unchanged. Their directory is named after their image.
-async fn is_intact(context: &Context, files: &std::path::Path) -> bool {
-    let (Some(images), Some(hex)) = (context.config.images.volumes(), files.file_name()) else {
-        return false;
-    };
-    images.prepare(&format!("sha256:{}", hex.display())).await.is_ok()
 }
 
 /// Removes the pod's volumes.

@@ -29,6 +29,7 @@ const PROBATION_PAUSE: Duration = Duration::from_secs(10);
 pub(super) struct Monitored {
     revision: Option<Revision>,
     targets: Vec<Target>,
+    since: Instant,
     stopwatch: Stopwatch,
     recovery: Recovery,
     /// Whether what a probation has held back is done.
@@ -48,6 +49,7 @@ impl Worker<'_> {
                 let targets = release.readiness_targets(status.current.as_ref()).await?;
                 Monitored {
                     revision: status.current.clone(),
+                    since: Instant::now(),
                     stopwatch: Stopwatch::new(Instant::now()),
                     recovery: Recovery::default(),
                     is_final: false,
@@ -76,6 +78,7 @@ impl Worker<'_> {
             Instant::now(),
         );
         let (is_recovering, is_final) = (unready != sample.unready, monitored.is_final);
+        let age = monitored.since.elapsed();
         self.monitored = Some(monitored);
         let mut heard = Heard::Nothing;
         let mut would_end = false;
@@ -97,10 +100,12 @@ impl Worker<'_> {
             events
         };
         let after = release.update(&mut record).await?;
-        let has_work = is_recovering
-            || sample.is_unconfirmed
-            || (after.probation.is_none() && after.current.is_some() && !is_final);
-        let pause = pause(release, &after, &sample, terms);
+        let has_work = is_recovering || (after.probation.is_none() && after.current.is_some() && !is_final);
+        let mut pause = pause(release, &after, &sample, terms);
+        if sample.is_unconfirmed {
+            // Most nodes respond soon after a start; the others are asked ever more rarely.
+            pause = pause.min((age / 8).max(TRIAL_PAUSE / 2));
+        }
         Ok(if has_work { pause.min(TRIAL_PAUSE / 2) } else { pause })
     }
 }

@@ -96,10 +96,10 @@ impl Release {
             sample.unready.get_or_insert(why);
         }
         // A site's nodes are asked by their guards, and thousands of metered links must not pay for each restart.
-        if sample.unready.is_none() && self.site.is_none() {
-            sample.unready = Box::pin(self.confirm(ready_pods)).await;
-            sample.delay.clone_from(&sample.unready);
-            sample.is_unconfirmed = sample.unready.is_some();
+        if sample.fault.is_none() && sample.delay.is_none() && self.site.is_none() {
+            sample.delay = Box::pin(self.confirm(ready_pods)).await;
+            sample.is_unconfirmed = sample.delay.is_some();
+            sample.unready = sample.unready.or_else(|| sample.delay.clone());
         }
         Ok(sample)
     }

@@ -108,7 +108,8 @@ impl Probe {
     /// Returns why the administrator cannot connect, if that is so.
     async fn run(self: Arc<Self>) -> Option<String> {
         let probe = Arc::clone(&self);
-        let why = match tokio::task::spawn_blocking(move || probe.repair_files()).await.ok()? {
+        let repaired = tokio::task::spawn_blocking(move || probe.repair_files()).await;
+        let why = match repaired.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(kubeconfig) => Box::pin(connect(&kubeconfig)).await.err()?,
             Err(why) => why,
         };
@@ -127,7 +128,9 @@ impl Probe {
             }
             Ok(_) => return Ok(expected),
             // Users may move the file to where they need it.
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(expected),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+                return Ok(expected);
+            }
             Err(error) if kept::is_media_error(&error) => error.to_string(),
             Err(error) => return Err(error.to_string()),
         };
@@ -158,9 +161,11 @@ fn is_damaged(found: &str, expected: &str) -> bool {
     }
     let mut changed = 0;
     for (found, expected) in found.lines().zip(expected.lines()) {
-        if !found.starts_with("    server: ") {
-            changed +=
-                found.bytes().zip(expected.bytes()).filter(|(found, expected)| found != expected).count();
+        let differences = found.bytes().zip(expected.bytes()).map(|(found, expected)| found ^ expected);
+        let bits: u32 = differences.clone().map(u8::count_ones).sum();
+        // Another address is an edit, unless it differs in a single bit.
+        if bits == 1 || !expected.starts_with("    server: ") {
+            changed += differences.filter(|difference| *difference != 0).count();
         }
     }
     (1..=MAX_CHANGED_BYTES).contains(&changed)
@@ -181,9 +186,12 @@ mod tests {
         for (old, new) in edits {
             assert!(!is_damaged(&expected.replace(old, new), &expected), "{new}");
         }
-        for (old, new) in
-            [("-data: LS0t", "-data: LS1t"), ("client-key", "client-kex"), ("current-context: sampan\n", "")]
-        {
+        for (old, new) in [
+            ("https", "httpq"),
+            ("-data: LS0t", "-data: LS1t"),
+            ("client-key", "client-kex"),
+            ("current-context: sampan\n", ""),
+        ] {
             assert!(is_damaged(&expected.replace(old, new), &expected), "{new}");
         }
         assert!(!is_damaged(&expected, &expected));

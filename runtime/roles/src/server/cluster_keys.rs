@@ -41,25 +41,20 @@ pub(crate) fn sealing_keys(data_dir: &Path) -> PathBuf {
     }
 }
 
-/// Reads all files for a snapshot; missing ones are left out. Fails if one differs from its second copy: only a start can
-/// tell which of the two is damaged.
+/// Reads all files for a snapshot; missing ones are left out.
 pub fn read(data_dir: &Path) -> std::io::Result<KeyFiles> {
-    for path in IN_TLS.iter().map(|name| data_dir.join("tls").join(name)).chain([sealing_keys(data_dir)]) {
-        if let Ok(copy) = bounded::read_small(kept::copy_of(&path))
-            && bounded::read_small(&path).ok() != Some(copy)
-        {
-            let why = format!(
-                "{} differs from its second copy; restart the server, which repairs it",
-                path.display()
-            );
-            return Err(std::io::Error::other(why));
-        }
-    }
-    read_unchecked(data_dir)
+    read_by(kept::read_as_kept, data_dir)
 }
 
-/// Reads all files; missing ones, and those that the medium cannot return, are left out.
+/// Reads all files without their copies; missing ones, and those that the medium cannot return, are left out.
 fn read_unchecked(data_dir: &Path) -> std::io::Result<KeyFiles> {
+    read_by(kept::read, data_dir)
+}
+
+fn read_by(
+    read: fn(&Path) -> std::io::Result<Option<Vec<u8>>>,
+    data_dir: &Path,
+) -> std::io::Result<KeyFiles> {
     let tls = data_dir.join("tls");
     let mut files = Vec::new();
     for (name, path) in IN_TLS
@@ -67,7 +62,7 @@ fn read_unchecked(data_dir: &Path) -> std::io::Result<KeyFiles> {
         .map(|name| (*name, tls.join(name)))
         .chain(std::iter::once((SEALING, sealing_keys(data_dir))))
     {
-        if let Some(content) = kept::read(&path)? {
+        if let Some(content) = read(&path)? {
             files.push((name.to_owned(), String::from_utf8_lossy(&content).into_owned()));
         }
     }
@@ -232,10 +227,11 @@ fn write_missing(data_dir: &Path, wanted: &KeyFiles) -> std::io::Result<()> {
     let (tls, staging, db) = (data_dir.join("tls"), data_dir.join(RESTORING_DIR), data_dir.join("db"));
     let sealing = sealing_keys(data_dir);
     if let Some((_, text)) = wanted.iter().find(|(name, _)| *name == SEALING)
-        && !sealing.exists()
+        && kept::read(&sealing)?.is_none()
     {
         DirBuilder::new().recursive(true).mode(0o700).create(&db)?;
         file::replace_private(&sealing, text.as_bytes())?;
+        kept::keep_with_copy(&sealing, text.as_bytes());
         File::open(&db)?.sync_all()?;
     }
     let fresh = !tls.exists();
@@ -249,8 +245,9 @@ fn write_missing(data_dir: &Path, wanted: &KeyFiles) -> std::io::Result<()> {
     file::replace_private(&into.join(UNFINISHED), b"")?;
     for (name, text) in wanted.iter().filter(|(name, _)| *name != SEALING) {
         let path = into.join(name);
-        if !path.exists() {
+        if kept::read(&path)?.is_none() {
             file::replace_private(&path, text.as_bytes())?;
+            kept::keep_with_copy(&path, text.as_bytes());
         }
     }
     File::open(into)?.sync_all()?;

@@ -15,7 +15,7 @@ use sampan_pki::{Identity, MachineRole, Pki};
 use sampan_scheduler::Scheduler;
 use sampan_transport::{ALPN, Clock};
 use sampan_tunnel::TunnelServer;
-use sampan_util::bounded;
+use sampan_util::kept;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -63,7 +63,8 @@ impl ControlPlane {
             sampan_apiserver::Config::new(setup.storage(), Arc::clone(&setup.pki), advertised().to_string());
         configure(&mut config, settings, setup, advertised.clone(), &leading);
         let admin_access = AdminAccess::default();
-        config.health_checks = vec![super::store::health_check(&setup.store), admin_access.health_check()];
+        config.health_checks =
+            vec![super::store_faults::health_check(&setup.store), admin_access.health_check()];
         let revocations = super::revocations::start(components, setup).await?;
         let (mut join, mut tunnels) = (None, None);
         let site_gate = super::releases::SiteGate::default();
@@ -202,7 +203,11 @@ async fn start_join_service(
     config.node_parts = setup.cidrs.node_parts();
     let keys = machines.sealing_keys.clone();
     config.time = machine::time(&machines.clock);
-    config.sealing_keys = Some(Arc::new(move || bounded::read_small_string(&keys)));
+    config.sealing_keys = Some(Arc::new(move || {
+        // A newcomer cannot check the keys.
+        let content = kept::read_as_kept(&keys)?.ok_or(std::io::ErrorKind::NotFound)?;
+        String::from_utf8(content).map_err(std::io::Error::other)
+    }));
     let service = JoinService::new(config);
     with_quorum(|| service.share_authorities())
         .await

@@ -36,6 +36,7 @@ mod revocations;
 mod setup;
 mod snapshots;
 pub mod store;
+mod store_faults;
 mod waiting;
 
 use std::process::ExitCode;
@@ -139,7 +140,7 @@ async fn serve(context: Context<'_>) -> Result<ExitCode, CommandError> {
     let outcome = tokio::select! {
         outcome = serve_on(context, &setup, node, (listener, port), &mut stop) => outcome,
         never = disk::follow(&settings.node.data_dir, || setup.store.is_read_only(), needs_stand_in) => never,
-        never = store::restart_after_failure(&setup.store) => never,
+        never = store_faults::restart_after_failure(&setup.store) => never,
     };
     // A component may have ended with the store before the disk was checked again. After a signal, this does nothing.
     if setup.store.is_read_only() && needs_stand_in() && sampan_process::standalone::installed().is_some() {
@@ -189,7 +190,7 @@ async fn serve_on(
             error = setup.removed() => Err(error),
             error = node.failed() => Err(error),
             error = while_ready(context, &api) => Err(error),
-            error = store::failure_without_restart(&setup.store) => Err(error),
+            error = store_faults::failure_without_restart(&setup.store) => Err(error),
             name = components.failed() => {
                 tracing::error!(component = name, "component ended unexpectedly; stopping");
                 Ok(ExitCode::FAILURE)

@@ -182,7 +182,15 @@ impl ImageStore {
     /// Loads the code of all of an image's components, one after the other; `least` is the slowest acceptable tier.
     async fn compile(&self, stored: &StoredImage, least: Tier) -> Result<Artifact, ArtifactError> {
         let (library, image) = (self.library.clone(), stored.clone());
-        blocking(move || library.check(&image)).await.map_err(ModuleError::library)?;
+        match blocking(move || library.check(&image)).await {
+            Ok(()) => {}
+            Err(error @ LibraryError::Damaged(_)) => return Err(ModuleError::library(error).into()),
+            // Such as a lack of descriptors, for which the image must not be deleted.
+            Err(error) => {
+                let source = Arc::new(std::io::Error::other(error));
+                return Err(ArtifactError::Cache { operation: "checking the image's files", source });
+            }
+        }
         let mut artifact = self.compile_component(&stored.module, &stored.config, least).await?;
         for other in &stored.others {
             artifact.others.push(self.compile_component(&other.module, &other.config, least).await?);

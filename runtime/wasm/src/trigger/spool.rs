@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use sampan_mqtt_wire::{MAX_PACKET_BYTES, Message, Packet, Properties, Version};
-use sampan_util::bounded;
 use sampan_util::file::{self, AtomicFile, Durability, Mode};
+use sampan_util::{bounded, kept};
 
 use super::inbox::{Key, Summary};
 use super::sessions::{Claim, Usage};
@@ -23,6 +23,8 @@ const FRAME_BYTES: usize = 5;
 /// By how much a file may exceed the packet of its message.
 const SLACK_BYTES: usize = 64;
 const EXTENSION: &str = "message";
+const DAMAGED_FILE: &str = "message.damaged";
+const READ_ATTEMPTS: usize = 3;
 
 /// Topic, payload, content type, response topic and correlation data.
 type Fields = (String, Vec<u8>, Option<String>, Option<String>, Option<Vec<u8>>);
@@ -98,9 +100,17 @@ fn path(directory: &Path, id: FileId) -> PathBuf {
     directory.join(format!("{:012}.{EXTENSION}", id.0))
 }
 
+fn report_damage(directory: &Path) {
+    let path = directory.join(DAMAGED_FILE);
+    if path.exists() {
+        kept::lost(&path, "it is unreadable, or does not match its checksum");
+    }
+}
+
 impl Spool {
     /// Opens the store of a session; returns it with its messages, the oldest first.
     pub(super) fn open(claim: Arc<Claim>, max_message_bytes: usize) -> io::Result<(Self, Vec<FileId>)> {
+        report_damage(&claim.directory);
         let files = list(&claim.directory)?;
         claim.set_usage(files.iter().map(|(_, size)| Usage::of_file(*size)).sum());
         let last = AtomicU64::new(files.last().map_or(0, |(id, _)| id.0));
@@ -117,25 +127,35 @@ impl Spool {
             Ok(Some(message)) => {
                 Found::Message { summary: Summary::of(&message), is_wanted: is_wanted(&message.topic) }
             }
-            Ok(None) => {
-                sampan_util::kept::lost(&path(&self.claim.directory, id), "it does not match its checksum");
-                self.remove(id);
-                Found::Damaged
-            }
+            Ok(None) => Found::Damaged,
             Err(error) if error.kind() == ErrorKind::FileTooLarge => Found::TooLarge,
             Err(error) => Found::Unreadable(error),
         }
     }
 
-    /// Reads a message; `None` if its file is damaged or missing.
+    /// Reads a message; `None` if its file is missing, or is damaged and has been set aside.
     pub(super) fn load(&self, id: FileId) -> io::Result<Option<Message>> {
-        match bounded::read_file(
-            path(&self.claim.directory, id),
-            (self.max_message_bytes + SLACK_BYTES) as u64,
-        ) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            bytes => Ok(decode(bytes?)),
+        let path = path(&self.claim.directory, id);
+        // A read error or a wrong bit may pass.
+        for _ in 0..READ_ATTEMPTS {
+            match bounded::read_file(&path, (self.max_message_bytes + SLACK_BYTES) as u64).map(decode) {
+                Ok(Some(message)) => return Ok(Some(message)),
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                Err(error) if !kept::is_media_error(&error) => return Err(error),
+                Ok(None) | Err(_) => {}
+            }
         }
+        self.set_aside(&path)?;
+        Ok(None)
+    }
+
+    /// Keeps a damaged file in place of the last such one. The loss is reported until the user removes it.
+    fn set_aside(&self, path: &Path) -> io::Result<()> {
+        let size = path.metadata().map_or(0, |file| file.len());
+        std::fs::rename(path, self.claim.directory.join(DAMAGED_FILE))?;
+        self.claim.release(Usage::of_file(size));
+        report_damage(&self.claim.directory);
+        Ok(())
     }
 
     /// Stores messages until one fails; returns those that are on the disk, and the error.

@@ -133,3 +133,15 @@ fn a_vote_behind_a_gap_is_kept() {
     zero(&segments(dir.path(), "wal")[0], 1_000..1_100);
     assert_eq!(open_damaged(dir.path(), 0).0.state().vote, Some(vote));
 }
+
+#[test]
+fn entries_that_a_later_term_has_replaced_do_not_pass_for_those() {
+    let dir = filled(3);
+    let (mut wal, _) = open(dir.path());
+    let start = wal.bytes_in_use() as usize;
+    let replacement = Record::Entry { id: LogId { term: 2, index: 3 }, payload: Bytes::new() };
+    wal.append(&[Record::TruncateAfter(id(2)), replacement]).unwrap();
+    drop(wal);
+    zero(&segments(dir.path(), "wal")[0], start..SEGMENT);
+    assert!(open_damaged(dir.path(), 0).2.lost.is_some());
+}

@@ -143,7 +143,6 @@ impl SnapshotKeeper {
         ledger.covered = covered.unwrap_or(ledger.covered);
         if ledger != before {
             let failed = || format!("failed to write {LEDGER}");
-
             let path = self.data_dir.join(LEDGER);
             path.parent().map_or(Ok(()), sampan_util::file::make_private_dir).with_context(failed)?;
             kept::write_json(&path, &ledger).with_context(failed)?;

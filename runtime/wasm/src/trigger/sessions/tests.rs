@@ -143,7 +143,11 @@ fn a_torn_or_damaged_file_costs_only_its_own_message() {
     let (spool, found) = Spool::open(claim.clone(), 1000).unwrap();
     let found: Vec<_> = found.into_iter().map(|id| spool.inspect(id, |_| true)).collect();
     assert!(matches!(found[..], [Found::Damaged, Found::Damaged, Found::Message { .. }, Found::TooLarge]));
-    assert_eq!(std::fs::read_dir(&claim.directory).unwrap().count(), 3);
+    assert_eq!(std::fs::read_dir(&claim.directory).unwrap().count(), 4);
+    let losses = || sampan_util::kept::findings(&claim.directory, sampan_util::kept::Outcome::Lost);
+    assert!(losses()[0].contains("message.damaged"), "{:?}", losses());
+    std::fs::remove_file(claim.directory.join("message.damaged")).unwrap();
+    assert!(losses().is_empty());
     assert_eq!(node.sessions.state.lock().usage().messages, 2);
 }
 
