@@ -10,7 +10,7 @@ use serde_json::Value;
 use sampan_base::error::{CommandError, WithContext};
 
 /// The default file of `sampan server` and `sampan agent`; it may be missing.
-const DEFAULT: &str = "/etc/sampan/config.yaml";
+pub const CONFIG_FILE: &str = "/etc/sampan/config.yaml";
 
 /// Inserts the options of the configuration file, if there is one, after the subcommand.
 pub(crate) fn expand(
@@ -60,7 +60,8 @@ pub fn named_file(given: &[OsString], subcommand: &str) -> Option<PathBuf> {
     if let Some(file) = std::env::var_os("SAMPAN_CONFIG_FILE") {
         return Some(PathBuf::from(file));
     }
-    (["server", "agent"].contains(&subcommand) && Path::new(DEFAULT).exists()).then(|| PathBuf::from(DEFAULT))
+    (["server", "agent"].contains(&subcommand) && Path::new(CONFIG_FILE).exists())
+        .then(|| PathBuf::from(CONFIG_FILE))
 }
 
 /// An option of another command, and that command's name.
@@ -75,10 +76,7 @@ fn options(
     given: &[OsString],
 ) -> Result<(Vec<OsString>, Vec<ForeignOption>), CommandError> {
     let wrong = |what: String| CommandError::new(format!("configuration file {}: {what}", file.display()));
-    let text = sampan_manifests::without_empty_documents(text);
-    let content: Value = serde_saphyr::from_str(&text).map_err(|error| {
-        wrong(format!("not YAML: {}", error.to_string().lines().next().unwrap_or_default()))
-    })?;
+    let content = parse(text).map_err(wrong)?;
     let content = match content {
         Value::Object(content) => content,
         Value::Null => return Ok(Default::default()),
@@ -124,6 +122,13 @@ fn options(
         }
     }
     Ok((options, others))
+}
+
+/// The content of a configuration file, or why it has none.
+pub(crate) fn parse(text: &str) -> Result<Value, String> {
+    let text = sampan_manifests::without_empty_documents(text);
+    serde_saphyr::from_str(&text)
+        .map_err(|error| format!("not YAML: {}", error.to_string().lines().next().unwrap_or_default()))
 }
 
 /// Which of `server` and `agent`, the commands that share such files, has this option.

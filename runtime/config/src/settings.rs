@@ -31,7 +31,7 @@ use sampan_base::mode::Mode;
 /// The kubelet port of a server whose API listens on all addresses.
 const KUBELET_PORT: u16 = 10250;
 /// The defaults of `--https-listen-port` and `--cluster-cidr`.
-const API_PORT: u16 = 6443;
+pub const API_PORT: u16 = 6443;
 const CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16);
 
 /// The settings of this machine's node.
@@ -301,7 +301,7 @@ impl Settings {
         let family = if cluster_cidr.has_ipv6() { Family::V6 } else { Family::of(node.address()) };
         let (loopback, kubeconfig) = match mode {
             Mode::Dev => (Ipv4Addr::LOCALHOST.into(), node.data_dir.join("kubeconfig.yaml")),
-            Mode::Server | Mode::Agent => (family.unspecified(), PathBuf::from("/etc/sampan/sampan.yaml")),
+            Mode::Server | Mode::Agent => (family.unspecified(), PathBuf::from(crate::installed::KUBECONFIG)),
         };
         let service_cidr = service_ranges(mode, cluster_cidr, args.service_cidr)?;
         if args.node_monitor_grace_period < node.heartbeat * 2 {

@@ -221,9 +221,9 @@ pub enum ImageCommand {
 pub struct CheckArgs {
     #[command(flatten)]
     pub data: NodeDataDirArgs,
-    /// Port on which the API would listen
-    #[arg(long, value_name = "PORT", default_value_t = 6443)]
-    pub https_listen_port: u16,
+    /// Port on which the API would listen [default: that of the installed service, or 6443]
+    #[arg(long, value_name = "PORT")]
+    pub https_listen_port: Option<u16>,
 }
 
 /// Parses the command line; the options of a configuration file, if one is named, come before its own.

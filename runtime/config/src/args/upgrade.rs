@@ -25,8 +25,9 @@ pub struct UpgradeArgs {
     #[arg(long, value_name = "FILE")]
     pub signature: Option<String>,
     /// The public key that belongs to the private key with which the binary was signed
-    #[arg(long, value_name = "FILE", default_value = "/etc/sampan/bundle.pub")]
-    pub key: PathBuf,
+    /// [default: the service's --upgrade-key, or /etc/sampan/bundle.pub]
+    #[arg(long, value_name = "FILE")]
+    pub key: Option<PathBuf>,
     /// Time limit for the new version's self-test, and for becoming healthy after its start
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = values::interval)]
     pub timeout: Duration,
