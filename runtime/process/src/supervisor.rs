@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::components::Components;
 use crate::liveness::Liveness;
 use crate::stop::Stop;
-use crate::{idle_memory, standalone};
+use crate::{idle_memory, standalone, start_record};
 use sampan_base::error::CommandError;
 
 /// Whether the server or agent that is this whole process has started, and does not stop.
@@ -83,6 +83,7 @@ impl Supervisor {
         match self {
             Self::System => {
                 IS_READY.store(true, Ordering::Relaxed);
+                start_record::ready();
                 notify("READY=1\nSTATUS=ready");
             }
             Self::Program { ready, .. } => ready.cancel(),
@@ -101,6 +102,9 @@ impl Supervisor {
     /// the machine's boot does not wait for them.
     pub fn waiting(&self, what: &str) {
         if self.owns_process() {
+            if !self.is_ready() {
+                start_record::waiting(what);
+            }
             notify(&format!("READY=1\nSTATUS={}", what.replace('\n', " ")));
         }
     }

@@ -10,19 +10,21 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use sampan_util::bounded;
-use sha2::{Digest as _, Sha256};
 
-use crate::standalone;
+use crate::paths::{record_name, resolve_links};
 use crate::stop::Stop;
 use crate::supervisor::Supervisor;
+use crate::{standalone, start_record};
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::NodeSettings;
-pub use table::resolve_links;
 
 /// How often the mounts are read while one is missing.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a start waits for a mount that would hide the data which it finds: twice as long as systemd waits for a disk.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(180);
+/// The variable with the seconds after which a service that lacks a mount ends. systemd tries a failed mount again only
+/// when it starts a unit that wants it, so such a unit sets this.
+pub const RETRY_VARIABLE: &str = "SAMPAN_MOUNT_RETRY_SECONDS";
 /// The records of root, and those that `sampan install` writes for another user.
 const RECORDS: &str = "/etc/sampan/mounts";
 /// These mounts are never late, and what is on them is not meant to last.
@@ -71,6 +73,7 @@ pub async fn wait(
         return Ok(WaitOutcome::Mounted);
     };
     let begun = Instant::now();
+    let retry_after = retry_after(supervisor);
     let mounted = async {
         loop {
             tracing::warn!("{why}");
@@ -83,7 +86,13 @@ pub async fn wait(
                         tracing::warn!(
                             "the mount has not come; starting with the data below its mount point"
                         );
+                        start_record::end_wait();
                         return Ok::<_, CommandError>(WaitOutcome::Mounted);
+                    }
+                    Some(missing) if !missing.is_dispensable && begun.elapsed() >= retry_after => {
+                        let text =
+                            "a mount is missing, which the init system tries again with the next start";
+                        return Err(CommandError::caused(text, missing.why));
                     }
                     Some(missing) if missing.why != why => break missing.why,
                     Some(_) => {}
@@ -94,6 +103,26 @@ pub async fn wait(
     tokio::select! {
         waited = mounted => waited,
         () = stop.requested() => Ok(WaitOutcome::Stopped),
+    }
+}
+
+/// How long this process waits for a mount that it cannot do without.
+fn retry_after(supervisor: &Supervisor) -> Duration {
+    if !supervisor.is_service() {
+        return Duration::MAX;
+    }
+    let seconds = std::env::var(RETRY_VARIABLE).ok().and_then(|text| text.parse().ok());
+    seconds.map_or(Duration::MAX, Duration::from_secs)
+}
+
+/// Refuses a data directory whose disk is not mounted, for a command that would change it.
+pub fn require_mounted(data_dir: &Path) -> Result<(), CommandError> {
+    let observed = observe(data_dir, data_dir);
+    match missing(&observed, data_dir) {
+        Some(why) if !is_dispensable(observed, data_dir) => {
+            Err(CommandError::caused(format!("the disk of {} is missing", data_dir.display()), why))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -201,11 +230,6 @@ fn records(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
     let own = home.map(|home| Path::new(&home).join(".local/state/sampan/mounts"));
     let name = record_name(data_dir);
     own.into_iter().chain([RECORDS.into()]).map(move |directory| directory.join(&name))
-}
-
-fn record_name(data_dir: &Path) -> String {
-    let plain: PathBuf = data_dir.components().collect();
-    sampan_util::hex::encode(Sha256::digest(plain.as_os_str().as_encoded_bytes()).split_at(8).0)
 }
 
 /// Records the mount that the data directory is on, or that it is on none of its own.

@@ -1,11 +1,8 @@
-//! The machine's mounts, and which of them a directory needs. Pure, except for reading symbolic links.
+//! The machine's mounts: those that it has, and those that it expects. Pure.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::{Component, Path, PathBuf};
-
-/// How many symbolic links are followed, as in the kernel.
-const MAX_LINKS: usize = 40;
+use std::path::PathBuf;
 
 /// An entry of `/etc/fstab`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,38 +50,6 @@ fn unescape(field: &str) -> PathBuf {
     OsString::from_vec(bytes).into()
 }
 
-/// The places through which an absolute path leads on the machine with this root: each symbolic link, and last the
-/// directory itself. Unlike `canonicalize`, this follows a link whose target is missing.
-pub fn resolve_links(root: &Path, path: &Path) -> Vec<PathBuf> {
-    let (mut paths, mut rest) = (Vec::new(), path.to_owned());
-    let mut at = PathBuf::from("/");
-    loop {
-        let mut components = rest.components();
-        let Some(component) = components.next() else { break };
-        let mut after = components.as_path().to_owned();
-        match component {
-            Component::RootDir | Component::Prefix(_) => at = PathBuf::from("/"),
-            Component::CurDir => {}
-            Component::ParentDir => {
-                at.pop();
-            }
-            Component::Normal(name) => {
-                let next = at.join(name);
-                match std::fs::read_link(root.join(next.strip_prefix("/").unwrap_or(&next))) {
-                    Ok(target) if paths.len() < MAX_LINKS => {
-                        paths.push(next);
-                        after = target.join(after);
-                    }
-                    _ => at = next,
-                }
-            }
-        }
-        rest = after;
-    }
-    paths.push(at);
-    paths
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,19 +69,5 @@ mod tests {
     fn an_automounter_is_not_a_mounted_disk() {
         let info = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 0:4 / /auto rw shared:1 - autofs systemd-1 rw\n";
         assert_eq!(mounted(info), [PathBuf::from("/")]);
-    }
-
-    #[test]
-    fn links_are_followed_although_their_targets_are_missing() {
-        let root = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(root.path().join("var/lib")).unwrap();
-        for (link, target) in
-            [("var/lib/sampan", "../../data/sampan"), ("data", "/mnt/ssd"), ("loop", "loop")]
-        {
-            std::os::unix::fs::symlink(target, root.path().join(link)).unwrap();
-        }
-        let expected = ["/var/lib/sampan", "/data", "/mnt/ssd/sampan/storage"].map(PathBuf::from);
-        assert_eq!(resolve_links(root.path(), Path::new("/var/lib/sampan/storage")), expected);
-        assert_eq!(resolve_links(root.path(), Path::new("/loop")).len(), MAX_LINKS + 1);
     }
 }
