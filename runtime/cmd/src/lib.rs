@@ -10,6 +10,8 @@ mod standalone;
 
 use std::process::ExitCode;
 
+use sampan_process::start_record;
+
 pub use embedded::{Builder, Cluster, Error, run_child_process};
 #[doc(hidden)]
 pub use sampan_process::allocator::Allocator;
@@ -29,10 +31,18 @@ pub fn main() -> ExitCode {
     // The commit is added here, so that a new commit compiles only this crate again.
     let command = sampan_config::args::command().version(env!("SAMPAN_VERSION_TEXT"));
     let arguments: Vec<_> = std::env::args_os().collect();
-    let known = commands::kubectl_advice::refuse_missing_command(arguments.get(1..).unwrap_or_default());
+    let words = arguments.get(1..).unwrap_or_default();
+    if let Some(data_dir) = standalone::service_data_dir(words) {
+        start_record::keep_for(data_dir);
+    }
+    let known = commands::kubectl_advice::refuse_missing_command(words);
     match known.and_then(|()| sampan_config::args::parse_with(command, arguments)).and_then(commands::run) {
-        Ok(code) => code,
+        Ok(code) => {
+            start_record::end_wait();
+            code
+        }
         Err(error) => {
+            start_record::failed(&error);
             error.print();
             ExitCode::FAILURE
         }

@@ -10,7 +10,7 @@ use sampan_upgrade::{Directory, Launch};
 
 use sampan_base::data_dir;
 use sampan_base::mode::Mode;
-use sampan_config::config_file;
+use sampan_config::{config_file, installed};
 use sampan_process::standalone::{is_restarting, set_launched};
 use sampan_roles::server::store;
 
@@ -38,7 +38,7 @@ pub fn standalone_main() -> ExitCode {
 
 /// The data directory, if the arguments start a server or an agent. They are not parsed in full: they may have options
 /// that only the upgraded binary knows.
-fn service_data_dir(arguments: &[OsString]) -> Option<PathBuf> {
+pub(crate) fn service_data_dir(arguments: &[OsString]) -> Option<PathBuf> {
     let (command, options) = arguments.split_first()?;
     let command = command.to_str().filter(|command| ["server", "agent"].contains(command))?;
     // The refusal is printed later, and must find no upgrade begun.
@@ -50,18 +50,10 @@ fn service_data_dir(arguments: &[OsString]) -> Option<PathBuf> {
         let options = config_file::load_one(&config_file::named_file(options, command)?).ok()?;
         Some(PathBuf::from(options.get("data-dir")?.as_str()?))
     };
-    let given = data_dir_option(options).or_else(configured);
+    let words: Vec<String> = options.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let given = installed::option_value(&words, "data-dir", Some('d')).map(PathBuf::from).or_else(configured);
     data_dir::choose(Mode::Server, given.or_else(|| std::env::var_os("SAMPAN_DATA_DIR").map(PathBuf::from)))
         .ok()
-}
-
-fn data_dir_option(options: &[OsString]) -> Option<PathBuf> {
-    options.iter().enumerate().rev().find_map(|(at, word)| match word.to_str()? {
-        "--data-dir" | "-d" => options.get(at + 1).map(PathBuf::from),
-        word => {
-            ["--data-dir=", "-d=", "-d"].iter().find_map(|name| word.strip_prefix(name)).map(PathBuf::from)
-        }
-    })
 }
 
 #[cfg(test)]

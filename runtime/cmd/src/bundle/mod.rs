@@ -18,6 +18,7 @@ pub(crate) use self::docker_config::access;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::print_notice;
 use sampan_config::args::{DataDirArgs, MakeArgs};
+use sampan_config::installed::InstalledService;
 use sampan_config::registries::RegistriesFile;
 use sampan_dev::clusters::select::{Access, ClusterAccess};
 use sampan_dev::clusters::target;
@@ -63,7 +64,9 @@ pub(crate) fn make(args: &MakeArgs) -> Result<Contents, CommandError> {
 /// The `registries.yaml` of a machine that may have no data directory.
 pub(crate) fn registries(named: Option<&Path>, data: &DataDirArgs) -> RegistriesFile {
     let data_dir = own_data_dir(data);
-    RegistriesFile::new(named.map(Path::to_owned), data_dir.as_deref().unwrap_or(Path::new("/etc/sampan")))
+    let of_service = || InstalledService::with_data_dir(data_dir.as_deref()?)?.path("private-registry");
+    let named = named.map(Path::to_owned).or_else(of_service);
+    RegistriesFile::new(named, data_dir.as_deref().unwrap_or(Path::new("/etc/sampan")))
 }
 
 /// The data directory whose images and `registries.yaml` count, if there is one. Bundles need no cluster, so a doubt

@@ -31,12 +31,14 @@ pub(super) fn run(
     describe: fn(&Contents) -> String,
 ) -> Result<(), CommandError> {
     let data_dir = selected_dir::existing_or_new(data_dir)?;
+    let input = super::owner::become_owner_with(&data_dir, file)?;
     let joined = sampan_join::joined(&data_dir.join("tls"))
         .with_context(|| "this machine's keys cannot be used".to_owned())?;
     let rejected = || format!("bundle {} was rejected", file.display());
     let store = sampan_releases::store(&data_dir);
     let before = store.list().with_context(|| "the stored bundles cannot be read".to_owned())?;
-    let bundle = store.add(file, keys).with_context(rejected)?;
+    let bundle = store.add(input.path(), keys).with_context(rejected)?;
+    drop(input);
     sampan_dev::clusters::target::announce(&data_dir);
     let (contents, name) = (&bundle.contents, &bundle.contents.name);
     if joined.is_some_and(|joined| !joined.roles.contains(&MachineRole::Server)) {

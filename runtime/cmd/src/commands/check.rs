@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -22,7 +22,9 @@ use sampan_base::error::CommandError;
 use sampan_base::features::LINUX_CONTAINERS;
 use sampan_base::mode::Mode;
 use sampan_config::args::CheckArgs;
+use sampan_config::installed::InstalledService;
 use sampan_config::pod_settings;
+use sampan_config::settings::API_PORT;
 
 /// How long a server on this machine may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -64,25 +66,41 @@ fn fail(what: &'static str, detail: impl Into<String>) -> Finding {
 }
 
 pub(super) fn run(args: CheckArgs) -> Result<ExitCode, CommandError> {
-    let data_dir = data_dir::choose(sampan_base::system::default_mode(), args.data.data_dir)?;
+    let given = args.data.data_dir.or_else(services_data_dir);
+    let data_dir = data_dir::choose(sampan_base::system::default_mode(), given)?;
+    let of_service = || InstalledService::with_data_dir(&data_dir)?.value("https-listen-port")?.parse().ok();
+    let api_port = args.https_listen_port.or_else(of_service).unwrap_or(API_PORT);
     let machine = sampan_resources::memory();
     let [server, agent] = [Mode::Server, Mode::Agent].map(|mode| {
         let reserved =
             Reserved::total(Reserved::default(), Reserved::default(), pod_settings::own_memory(mode));
         pod_settings::budget(&reserved, &Eviction::default())
     });
+    let port = port(api_port, &data_dir);
+    let limits = if is_portable() { portable_limits() } else { linux_limits() };
+    let programs = [linux_containers(), kubectl()];
+    // The other checks need no privileges, and write to the data directory as the service would.
+    super::owner::become_owner(&data_dir)?;
     let mut findings = vec![
         kernel(),
         clock(SystemTime::now()),
         memory(machine, [server.memory, agent.memory]),
         data_directory(&data_dir),
-        port(args.https_listen_port, &data_dir),
+        port,
     ];
-    findings.extend(if is_portable() { portable_limits() } else { linux_limits() });
-    findings.extend([pod(&data_dir, agent), linux_containers(), kubectl()]);
+    findings.extend(limits);
+    findings.push(pod(&data_dir, agent));
+    findings.extend(programs);
     super::print(&report(&findings));
     let failed = findings.iter().any(|finding| finding.outcome == Outcome::Fail);
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// The data directory of the machine's service, for root and for the service's own user.
+fn services_data_dir() -> Option<PathBuf> {
+    let service = InstalledService::of_this_machine();
+    let is_own = service.user.is_some() && std::fs::read_dir(&service.data_dir).is_ok();
+    (is_own || sampan_base::system::default_mode() == Mode::Server).then_some(service.data_dir)
 }
 
 fn report(findings: &[Finding]) -> String {
@@ -170,6 +188,11 @@ fn memory(Memory { total, available }: Memory, [server, agent]: [u64; 2]) -> Fin
 
 fn data_directory(path: &Path) -> Finding {
     let what = "data directory";
+    if InstalledService::with_data_dir(path).is_some()
+        && let Err(error) = sampan_process::mounts::require_mounted(path)
+    {
+        return fail(what, sampan_util::error::chain(&error));
+    }
     let nearest = path.ancestors().find(|p| p.exists()).unwrap_or(path);
     if let Err(error) =
         rustix::fs::access(nearest, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK)

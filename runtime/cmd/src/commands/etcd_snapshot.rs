@@ -1,8 +1,7 @@
 //! Snapshots from etcdctl, of sampan or of etcd: inspected and restored like sampan's own.
 
 use std::fs::File;
-use std::io;
-use std::path::PathBuf;
+use std::io::{self, Seek as _};
 
 use bytes::Bytes;
 use sampan_etcd::{EtcdSnapshot, EtcdSnapshotError};
@@ -16,23 +15,22 @@ use sampan_base::error::{CommandError, WithContext};
 /// How many pieces may wait to be written.
 const MAX_PENDING_PIECES: usize = 4;
 
-/// The file with this name if it is a snapshot from etcdctl. A file that cannot be opened is reported by
-/// the code that reads sampan's own snapshots.
-pub(super) async fn find(name: &str) -> Option<PathBuf> {
-    let path = PathBuf::from(name);
+/// The file, at its beginning, if it is a snapshot from etcdctl. A file that cannot be read is reported by the code
+/// that reads sampan's own snapshots.
+pub(super) async fn find(mut file: File) -> Option<File> {
     let found = blocking(move || {
-        let is_one = EtcdSnapshot::is_one(&mut File::open(&path)?)?;
-        Ok(is_one.then_some(path))
+        let is_one = EtcdSnapshot::is_one(&mut file)?;
+        file.rewind()?;
+        Ok(is_one.then_some(file))
     });
     found.await.unwrap_or(None)
 }
 
 /// A description of the snapshot.
-pub(super) async fn describe(path: PathBuf) -> Result<String, CommandError> {
-    let name = path.display().to_string();
+pub(super) async fn describe(file: File, name: &str) -> Result<String, CommandError> {
     let text = blocking(move || {
-        let size = path.metadata()?.len();
-        let snapshot = EtcdSnapshot::open(File::open(path)?)?;
+        let size = file.metadata()?.len();
+        let snapshot = EtcdSnapshot::open(file)?;
         Ok(format!(
             "format    etcd\nrevision  {}\nkeys      {}\nsize      {size}\nsha256    {}\nsealed    no\n",
             snapshot.revision(),
@@ -44,10 +42,9 @@ pub(super) async fn describe(path: PathBuf) -> Result<String, CommandError> {
 }
 
 /// The snapshot's content in the format of sampan's own snapshots.
-pub(super) async fn contents(path: PathBuf) -> Result<impl AsyncRead + Send + Unpin, CommandError> {
-    let name = path.display().to_string();
+pub(super) async fn contents(file: File, name: &str) -> Result<impl AsyncRead + Send + Unpin, CommandError> {
     // Opening checks the file, before anything is moved.
-    let snapshot = blocking(move || EtcdSnapshot::open(File::open(path)?)).await;
+    let snapshot = blocking(move || EtcdSnapshot::open(file)).await;
     let snapshot = snapshot.with_context(|| format!("the snapshot {name} cannot be used"))?;
     let (pieces, stream) = mpsc::channel::<io::Result<Bytes>>(MAX_PENDING_PIECES);
     tokio::task::spawn_blocking(move || {

@@ -12,8 +12,10 @@ use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::mode::Mode;
 use sampan_config::args::HealthArgs;
+use sampan_config::installed::InstalledService;
 use sampan_dev::clusters::select::{Access, ClusterAccess};
 use sampan_dev::clusters::target;
+use sampan_process::start_record;
 use sampan_roles::server::auto_restore;
 
 const HEALTHY: u8 = 0;
@@ -29,10 +31,9 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
     let mut healthy_since = None;
     loop {
         // At the first boot, the service may not have created its directory yet.
-        let data_dir = data_dir::choose(
-            Mode::Server,
-            target::data_dir(ClusterAccess::Machine, Access::Read, args.data.data_dir.clone())?,
-        )?;
+        let selected = target::data_dir(ClusterAccess::Machine, Access::Read, args.data.data_dir.clone())?;
+        let selected = selected.unwrap_or_else(|| InstalledService::of_this_machine().data_dir);
+        let data_dir = data_dir::choose(Mode::Server, Some(selected))?;
         let directory = Directory::new(&data_dir);
         let status = runtime.block_on(control::call(&directory, Request::Status));
         let has_pods = !args.ignore_pods && status.as_ref().is_ok_and(|status| !status.pods.is_empty());
@@ -54,9 +55,13 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
         healthy_since = (code == HEALTHY).then(|| healthy_since.unwrap_or_else(Instant::now));
         let is_settled = healthy_since.is_some_and(|since| !has_pods || since.elapsed() >= SETTLE);
         if is_settled || Instant::now() >= deadline {
+            let obstacle = match code {
+                NOT_RUNNING | UNHEALTHY => start_record::read(&data_dir).map(|obstacle| obstacle.to_string()),
+                _ => None,
+            };
             let upgrade = directory.last_upgrade().map(|upgrade| upgrade.to_string());
             let restore = auto_restore::last(&data_dir).map(|restore| restore.to_string());
-            [Some(text), upgrade, restore]
+            [Some(text), obstacle, upgrade, restore]
                 .iter()
                 .flatten()
                 .for_each(|line| super::print(&format!("{line}\n")));

@@ -17,10 +17,12 @@ use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::{ArtifactError, Compiler};
 use sampan_wasm::engine::{Engines, Tier};
 
+use super::owner::{self, Input};
 use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::print_notice;
 use sampan_config::args::{ImageArgs, ImageCommand};
+use sampan_config::installed::InstalledService;
 use sampan_config::registries::RegistriesFile;
 use sampan_dev::clusters::select::Access;
 use sampan_dev::clusters::target;
@@ -46,13 +48,33 @@ pub(super) fn run(args: ImageArgs) -> Result<ExitCode, CommandError> {
         ImageCommand::Rm { .. } if has_no_library => {
             return Err(CommandError::new(format!("{} has no stored images", target::describe(&data_dir))));
         }
-        command => {
+        mut command => {
             data_dir::prepare(&data_dir)?;
+            let _input = become_owner(&mut command, &data_dir)?;
             execute(command, &data_dir).with_context(|| target::describe(&data_dir))?
         }
     };
     super::print(&text);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Becomes the owner of the data directory, and points the command to where that user can read its input.
+fn become_owner(command: &mut ImageCommand, data_dir: &Path) -> Result<Option<Input>, CommandError> {
+    let path = match command {
+        ImageCommand::Import { file, .. } => Some(file),
+        ImageCommand::Pull { private_registry, .. } => {
+            if private_registry.is_none() {
+                let service = InstalledService::with_data_dir(data_dir);
+                *private_registry = service.and_then(|service| service.path("private-registry"));
+            }
+            private_registry.as_mut()
+        }
+        ImageCommand::Ls | ImageCommand::Rm { .. } => None,
+    };
+    let Some(path) = path else { return owner::become_owner(data_dir).map(|()| None) };
+    let input = owner::become_owner_with(data_dir, path)?;
+    input.path().clone_into(path);
+    Ok(Some(input))
 }
 
 /// Returns the command's output.

@@ -4,13 +4,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use sampan_base::error::CommandError;
-use sampan_base::mode::Mode;
-use sampan_base::{data_dir, shell};
+use sampan_base::shell;
 use sampan_config::args::ConnectionArgs;
+use sampan_config::installed::InstalledService;
 use sampan_dev::clusters::select::{Access, ClusterAccess};
 use sampan_dev::clusters::target::{self, Target};
-
-const SERVER_KUBECONFIG: &str = "/etc/sampan/sampan.yaml";
 
 /// kubectl's commands, with the arguments of a command of sampan that does a similar job, if there is one.
 const COMMANDS: [(&str, &str); 10] = [
@@ -85,12 +83,12 @@ fn kubeconfig_setup(flag: Option<PathBuf>) -> Result<String, CommandError> {
             Target::select(Access::Change, args).map(|target| target.description)
         };
         let cluster = selected(None)?;
-        let is_installed =
-            selected(Some(SERVER_KUBECONFIG.into())).is_ok_and(|installed| installed == cluster);
-        return Ok(if is_installed { variable(Path::new(SERVER_KUBECONFIG)) } else { String::new() });
+        let file = InstalledService::of_this_machine().kubeconfig();
+        let is_installed = selected(Some(file.clone())).is_ok_and(|installed| installed == cluster);
+        return Ok(if is_installed { variable(&file) } else { String::new() });
     };
-    let is_installed = data_dir::choose(Mode::Server, None).is_ok_and(|installed| installed == directory);
-    let files = [Some(directory.join("kubeconfig.yaml")), is_installed.then(|| SERVER_KUBECONFIG.into())];
+    let of_service = InstalledService::with_data_dir(&directory).map(|service| service.kubeconfig());
+    let files = [of_service, Some(directory.join("kubeconfig.yaml"))];
     Ok(files.iter().flatten().find(|file| file.exists()).map_or_else(
         || {
             let print = format!("{} kubeconfig -d {}", shell::sampan(), shell::path(&directory));

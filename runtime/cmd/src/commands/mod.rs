@@ -18,6 +18,7 @@ mod kubectl;
 pub(crate) mod kubectl_advice;
 mod new;
 mod node_replace;
+mod owner;
 mod proxy_variables;
 mod snapshot;
 mod support_bundle;

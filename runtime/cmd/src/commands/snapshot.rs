@@ -1,13 +1,15 @@
 //! `sampan snapshot`: saves the running server's state, inspects snapshots, and restores them to a stopped server.
 
+use std::fs::File;
+use std::io::Seek as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use jiff::Timestamp;
-use sampan_backup::{BackupError, Existing, Passphrase, SaveOptions, Seal, Summary};
+use sampan_backup::{BackupError, Contents, Existing, Passphrase, SaveOptions, Seal, Summary};
 use sampan_store::Revision;
 
-use super::etcd_snapshot;
+use super::{etcd_snapshot, owner};
 use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::mode::Mode;
@@ -19,34 +21,34 @@ use sampan_dev::selected_dir;
 use sampan_roles::server::{cluster_keys, store};
 
 pub(super) fn run(args: SnapshotArgs) -> Result<ExitCode, CommandError> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let text = match args.command {
+        SnapshotCommand::Save { destination, force, passphrase_file, without_keys, s3, data } => {
+            let one = SnapshotRef::new(&destination, &s3, passphrase_file)?;
+            runtime()?.block_on(save(&one, force, !without_keys, data.data_dir))?
+        }
+        SnapshotCommand::Status { source, passphrase_file, s3 } => {
+            let one = SnapshotRef::new(&source, &s3, passphrase_file)?.open()?;
+            runtime()?.block_on(status(&one))?
+        }
+        SnapshotCommand::Restore { source, passphrase_file, on_other_keys, s3, data } => {
+            let one = SnapshotRef::new(&source, &s3, passphrase_file)?.open()?;
+            let selected = target::data_dir(ClusterAccess::DataDir, Access::Change, data.data_dir.clone())?;
+            if selected.is_some() {
+                owner::become_owner(&selected_dir::selected_or_default(Access::Change, data.data_dir)?)?;
+            }
+            runtime()?.block_on(restore(&one, on_other_keys, selected))?
+        }
+    };
+    super::print(&text);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
+    tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
-        .with_context(|| "failed to start the async runtime".to_owned())?;
-    let text = runtime.block_on(async {
-        match args.command {
-            SnapshotCommand::Save { destination, force, passphrase_file, without_keys, s3, data } => {
-                let one = SnapshotRef::new(&destination, &s3, passphrase_file)?;
-                save(&one, force, !without_keys, data.data_dir).await
-            }
-            SnapshotCommand::Status { source, passphrase_file, s3 } => {
-                let one = SnapshotRef::new(&source, &s3, passphrase_file)?;
-                if let Some(path) = one.of_etcd().await? {
-                    return etcd_snapshot::describe(path).await;
-                }
-                let summary = sampan_backup::status(&one.location, one.passphrase.as_ref()).await;
-                summary.map(|summary| describe(&summary)).map_err(|error| one.refuse(error, "cannot be used"))
-            }
-            SnapshotCommand::Restore { source, passphrase_file, on_other_keys, s3, data } => {
-                let one = SnapshotRef::new(&source, &s3, passphrase_file)?;
-                let selected = target::data_dir(ClusterAccess::DataDir, Access::Change, data.data_dir)?;
-                restore(&one, on_other_keys, selected).await
-            }
-        }
-    })?;
-    super::print(&text);
-    Ok(ExitCode::SUCCESS)
+        .with_context(|| "failed to start the async runtime".to_owned())
 }
 
 /// The snapshot that a command works with.
@@ -54,6 +56,8 @@ struct SnapshotRef {
     text: String,
     location: sampan_backup::Location,
     passphrase: Option<Passphrase>,
+    /// The open file, which stays readable after the process has become the owner of the data directory.
+    file: Option<File>,
 }
 
 impl SnapshotRef {
@@ -63,12 +67,50 @@ impl SnapshotRef {
         let unusable = || "invalid snapshot location".to_owned();
         let location = given.location(text, &|name| std::env::var(name).ok()).with_context(unusable)?;
         let passphrase = given.passphrase().with_context(|| "--passphrase-file".to_owned())?;
-        Ok(Self { text: text.to_owned(), location, passphrase })
+        Ok(Self { text: text.to_owned(), location, passphrase, file: None })
+    }
+
+    /// Opens the snapshot for reading, if it is a file.
+    fn open(mut self) -> Result<Self, CommandError> {
+        if !self.text.starts_with("s3://") {
+            self.file = Some(File::open(&self.text).with_context(|| self.unusable())?);
+        }
+        Ok(self)
+    }
+
+    fn unusable(&self) -> String {
+        format!("the snapshot {} cannot be used", self.text)
+    }
+
+    /// The open file at its beginning, if there is one.
+    fn rewound(&self) -> Result<Option<File>, CommandError> {
+        let Some(mut file) = self.file.as_ref() else { return Ok(None) };
+        file.rewind().and_then(|()| file.try_clone()).map(Some).with_context(|| self.unusable())
+    }
+
+    /// Reads and checks the whole snapshot.
+    async fn summary(&self) -> Result<Summary, CommandError> {
+        let passphrase = self.passphrase.as_ref();
+        let summary = match self.rewound()? {
+            Some(file) => sampan_backup::status_stream(tokio::fs::File::from_std(file), passphrase).await,
+            None => sampan_backup::status(&self.location, passphrase).await,
+        };
+        summary.map_err(|error| self.refuse(error, "cannot be used"))
+    }
+
+    async fn contents(&self) -> Result<Contents, CommandError> {
+        let passphrase = self.passphrase.as_ref();
+        let contents = match self.rewound()? {
+            Some(file) => sampan_backup::open_stream(tokio::fs::File::from_std(file), passphrase).await,
+            None => sampan_backup::open(&self.location, passphrase).await,
+        };
+        contents.map_err(|error| self.refuse(error, "cannot be used"))
     }
 
     /// The file if it is a snapshot from etcdctl.
-    async fn of_etcd(&self) -> Result<Option<PathBuf>, CommandError> {
-        let found = etcd_snapshot::find(&self.text).await;
+    async fn of_etcd(&self) -> Result<Option<File>, CommandError> {
+        let Some(file) = self.rewound()? else { return Ok(None) };
+        let found = etcd_snapshot::find(file).await;
         if found.is_some() && self.passphrase.is_some() {
             let why = "is in etcd's format, which is never encrypted; leave out --passphrase-file";
             return Err(CommandError::new(format!("the snapshot {} {why}", self.text)));
@@ -135,6 +177,13 @@ async fn save(
     saved.map(|summary| describe(&summary)).map_err(|error| one.refuse(error, "cannot be saved"))
 }
 
+async fn status(one: &SnapshotRef) -> Result<String, CommandError> {
+    match one.of_etcd().await? {
+        Some(file) => etcd_snapshot::describe(file, &one.text).await,
+        None => Ok(describe(&one.summary().await?)),
+    }
+}
+
 async fn restore(
     one: &SnapshotRef,
     on_other: Option<OnOtherKeys>,
@@ -144,20 +193,19 @@ async fn restore(
         let why = "contains no keys; --on-other-keys is for those that do";
         CommandError::new(format!("the snapshot {} {why}", one.text))
     };
-    if let Some(path) = one.of_etcd().await? {
+    if let Some(file) = one.of_etcd().await? {
         if on_other.is_some() {
             return Err(no_keys());
         }
         let data_dir = selected_dir::existing(given)?;
-        let mut contents = etcd_snapshot::contents(path).await?;
+        let mut contents = etcd_snapshot::contents(file, &one.text).await?;
         target::announce(&data_dir);
         let revision = store::rebuild(&data_dir, &mut contents, &one.text).await?;
         return Ok(restored(&data_dir, one, revision));
     }
-    let unusable = |error| one.refuse(error, "cannot be used");
     // The whole snapshot is checked before anything is announced or changed.
-    sampan_backup::status(&one.location, one.passphrase.as_ref()).await.map_err(unusable)?;
-    let mut contents = sampan_backup::open(&one.location, one.passphrase.as_ref()).await.map_err(unusable)?;
+    one.summary().await?;
+    let mut contents = one.contents().await?;
     let (data_dir, said) = match contents.private().cloned() {
         None if on_other.is_some() => return Err(no_keys()),
         None => {

@@ -1,11 +1,9 @@
 //! `sampan upgrade`: replaces the binary of this machine's server or agent; and the checks that a new binary runs for it.
 
 use std::fs::File;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use rustix::process::{Gid, Uid};
 use sampan_bundle::{PrivateKey, PublicKey};
 use sampan_upgrade::{
     Directory, Downgrade, Offline, Options, Signed, Source, State, Upgrade, UpgradeError, Upgrader, control,
@@ -15,14 +13,17 @@ use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::ArtifactError;
 use sampan_wasm::engine::Engines;
 
+use super::owner::become_owner;
 use super::print;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::{self, Command, UpgradeArgs, UpgradeCommand, UpgradeTrialArgs};
+use sampan_config::installed::InstalledService;
 use sampan_config::pod_settings;
 use sampan_config::settings::{AgentSettings, NodeSettings, Settings};
 use sampan_dev::selected_dir;
 use sampan_roles::server::store;
 
+const DEFAULT_KEY: &str = "/etc/sampan/bundle.pub";
 const ROLLED_BACK: u8 = 2;
 const PENDING: u8 = 3;
 
@@ -66,8 +67,9 @@ fn read_signature(path: &str) -> Result<String, CommandError> {
 }
 
 fn upgrade(args: &UpgradeArgs, binary: &str, directory: &Directory) -> Result<ExitCode, CommandError> {
-    let keys = PublicKey::parse_all(&read_key(&args.key)?)
-        .with_context(|| format!("--key {}", args.key.display()))?;
+    let of_service = || InstalledService::with_data_dir(directory.data_dir())?.path("upgrade-key");
+    let key = args.key.clone().or_else(of_service).unwrap_or_else(|| DEFAULT_KEY.into());
+    let keys = PublicKey::parse_all(&read_key(&key)?).with_context(|| format!("--key {}", key.display()))?;
     let source = match is_url(binary) {
         true => Source::Url(binary.to_owned()),
         false => Source::File(File::open(binary).with_context(|| format!("failed to read {binary}"))?),
@@ -140,22 +142,6 @@ fn report(upgrade: Option<Upgrade>) -> ExitCode {
         State::RolledBack { .. } => ExitCode::from(ROLLED_BACK),
         State::Pending { .. } => ExitCode::from(PENDING),
     }
-}
-
-/// Makes root the user of a service that runs without root: the files must be that user's, and root must not follow
-/// what that user has recorded. The process must have only one thread.
-fn become_owner(data_dir: &Path) -> Result<(), CommandError> {
-    let cannot = || format!("failed to become the owner of {}", data_dir.display());
-    // The service has created these directories, unless it has never run. The outer one's owner controls the inner one.
-    let inner = data_dir.join(Directory::NAME);
-    let mut owners = inner.parent().into_iter().chain([inner.as_path()]).flat_map(std::fs::symlink_metadata);
-    let Some(owner) = owners.find(|owner| owner.uid() != 0) else { return Ok(()) };
-    let (own, user, group) =
-        (rustix::process::geteuid(), Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
-    if own == user {
-        return Ok(());
-    }
-    sampan_base::system::become_user(user, group).with_context(cannot)
 }
 
 /// `sampan upgrade-trial`: whether this binary can run a service, checked while the old one still does.

@@ -3,9 +3,6 @@
 
 use std::path::PathBuf;
 
-/// The kubeconfig that a server writes by default, which other users than root may be allowed to read.
-pub(super) const SERVER_KUBECONFIG: &str = "/etc/sampan/sampan.yaml";
-
 /// What a command needs of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterAccess {
@@ -51,8 +48,8 @@ pub(super) struct SelectionInputs {
     /// The name of the current context in the user's kubeconfig, if it is valid.
     pub(super) current_context: Option<String>,
     pub(super) locals: Vec<Local>,
-    /// Whether the user can read [`SERVER_KUBECONFIG`], and no data directory of its cluster.
-    pub(super) has_server_kubeconfig: bool,
+    /// The installed server's kubeconfig, if the user can read it and no data directory of its cluster.
+    pub(super) server_kubeconfig: Option<PathBuf>,
 }
 
 /// Where the user's kubeconfig is.
@@ -78,7 +75,7 @@ pub(super) struct Local {
 /// How a data directory is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It is the default one of servers and agents.
+    /// It is that of the machine's service, or the one that a service would have.
     Installed,
     /// It is the default one of `sampan dev`.
     Default,
@@ -225,12 +222,12 @@ fn on_this_machine(need: ClusterAccess, access: Access, facts: &SelectionInputs)
     if need == ClusterAccess::Api {
         let is_elsewhere = facts.current_context.is_some()
             && stopped.iter().all(|local| local.relation == Relation::Unrelated);
-        match (stopped.is_empty(), facts.has_server_kubeconfig) {
-            (true, true) => return Ok(Choice::File(SERVER_KUBECONFIG.into())),
-            (true, false) if facts.user_kubeconfig == UserKubeconfig::Home => {
+        match (stopped.is_empty(), &facts.server_kubeconfig) {
+            (true, Some(file)) => return Ok(Choice::File(file.clone())),
+            (true, None) if facts.user_kubeconfig == UserKubeconfig::Home => {
                 return Ok(Choice::UserKubeconfig);
             }
-            (false, has_server) if has_server || is_elsewhere => return Err(Refusal::Ambiguous),
+            (false, file) if file.is_some() || is_elsewhere => return Err(Refusal::Ambiguous),
             _ => {}
         }
     }
@@ -275,7 +272,7 @@ mod tests {
                         if place == "home" { UserKubeconfig::Home } else { UserKubeconfig::Variable };
                     facts.current_context = (!context.is_empty()).then(|| context.to_owned());
                 }
-                None if word == "sampan.yaml" => facts.has_server_kubeconfig = true,
+                None if word == "sampan.yaml" => facts.server_kubeconfig = Some(word.into()),
                 None => facts.locals.push(local(&word.split(':').collect::<Vec<_>>())),
             }
         }
@@ -357,7 +354,7 @@ mod tests {
         ("default:stopped a:stopped", ["Ambiguous", "Ambiguous", "default"]),
         ("installed:unreadable", ["installed"; 3]),
         ("installed:unreadable home=work", ["UserKubeconfig", "installed", "installed"]),
-        ("installed:unreadable sampan.yaml home=work", [SERVER_KUBECONFIG, "installed", "installed"]),
+        ("installed:unreadable sampan.yaml home=work", ["sampan.yaml", "installed", "installed"]),
         ("installed:unreadable sampan.yaml default:stopped", ["Ambiguous", "default", "default"]),
     ];
 

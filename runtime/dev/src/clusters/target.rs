@@ -9,8 +9,8 @@ use sampan_util::bounded;
 
 use super::catalog;
 use super::select::{
-    Access, Choice, ClusterAccess, Flags, Kind, Local, Refusal, Relation, SERVER_KUBECONFIG, SelectionInputs,
-    State, UserKubeconfig, select,
+    Access, Choice, ClusterAccess, Flags, Kind, Local, Refusal, Relation, SelectionInputs, State,
+    UserKubeconfig, select,
 };
 use crate::api_client::{self, Context, Kubeconfig, Retry, Route};
 use sampan_base::data_dir::{self, SERVER_FILE};
@@ -18,6 +18,7 @@ use sampan_base::error::{CommandError, WithContext};
 use sampan_base::mode::Mode;
 use sampan_base::output;
 use sampan_config::args::ConnectionArgs;
+use sampan_config::installed::{self, InstalledService, is_same_directory};
 
 /// The API of the selected cluster.
 pub struct Target {
@@ -53,7 +54,7 @@ pub fn data_dir(
 
 /// The cluster of a data directory, in words for the user.
 pub fn describe(data_dir: &Path) -> String {
-    label(&kind(data_dir, &known_directories()), data_dir)
+    label(&kind(data_dir, &known_directories(&InstalledService::of_this_machine())), data_dir)
 }
 
 /// Tells the user, on standard error, that the command changes the cluster of this data directory.
@@ -141,24 +142,35 @@ impl Discovery {
         // `sampan dev --data-dir` writes its kubeconfig into a directory that no catalog has.
         let beside = files.iter().filter_map(|file| Some(file.canonicalize().ok()?.parent()?.to_owned()));
         let beside = beside.filter(|path| path.join("tls/server-ca.crt").exists());
-        let known = known_directories();
+        let service = InstalledService::of_this_machine();
+        let known = known_directories(&service);
         let mut locals: Vec<Local> = Vec::new();
         for path in variable.iter().chain(known.iter().map(|(path, _)| path)).cloned().chain(beside) {
-            if !locals.iter().any(|local| is_same(&local.data_dir, &path)) {
+            if !locals.iter().any(|local| is_same_directory(&local.data_dir, &path)) {
                 locals.extend(inspect(kind(&path, &known), path, current.as_ref()));
             }
         }
-        let server = Kubeconfig::read(Path::new(SERVER_KUBECONFIG)).and_then(|file| file.context(None));
-        let has_server_kubeconfig = server.is_ok_and(|server| {
-            locals.iter().all(|local| relation(&local.data_dir, &server) == Relation::Unrelated)
-        });
+        let mut server_kubeconfig = None;
+        if service.definition.is_some() && matches!(service.data_dir.try_exists(), Ok(false)) {
+            // Its disk may be missing, and no other cluster may take its place meanwhile.
+            locals.push(Local {
+                data_dir: service.data_dir,
+                kind: Kind::Installed,
+                state: State::Stopped,
+                relation: Relation::Unrelated,
+            });
+        } else if let Ok(server) = Kubeconfig::read(&service.kubeconfig()).and_then(|file| file.context(None))
+            && locals.iter().all(|local| relation(&local.data_dir, &server) == Relation::Unrelated)
+        {
+            server_kubeconfig = Some(service.kubeconfig());
+        }
         let current_context = current.as_ref().map(|context| context.name.clone());
         let facts = SelectionInputs {
             data_dir_variable: variable,
             user_kubeconfig,
             current_context,
             locals,
-            has_server_kubeconfig,
+            server_kubeconfig,
         };
         Self { facts, kubeconfig: Some(kubeconfig), current }
     }
@@ -181,8 +193,9 @@ impl Discovery {
         };
         let mut choices: Vec<_> = self.facts.locals.iter().map(choice).collect();
         if need == ClusterAccess::Api {
-            let server = format!("--kubeconfig {SERVER_KUBECONFIG} (the installed server)");
-            choices.extend(self.facts.has_server_kubeconfig.then_some(server));
+            if let Some(file) = &self.facts.server_kubeconfig {
+                choices.push(format!("--kubeconfig {} (the installed server)", file.display()));
+            }
             let context = |context: &Context| format!("--context {} ({})", context.name, context.origin);
             choices.extend(self.current.as_ref().map(context));
         }
@@ -212,41 +225,44 @@ fn label(kind: &Kind, data_dir: &Path) -> String {
     }
 }
 
-/// The default data directories and those of the catalog, which may be missing.
-fn known_directories() -> Vec<(PathBuf, Kind)> {
-    let usual = |mode, kind| data_dir::choose(mode, None).ok().map(|path| (path, kind));
-    let named = catalog::list().unwrap_or_default().into_iter().map(|(entry, record)| {
-        (
-            record.data_dir,
-            if entry.name == catalog::DEFAULT { Kind::Default } else { Kind::Named(entry.name) },
-        )
-    });
-    usual(Mode::Server, Kind::Installed)
-        .into_iter()
-        .chain(named)
-        .chain(usual(Mode::Dev, Kind::Default))
-        .collect()
+/// The data directories of the service, of the catalog and of `sampan dev`, which may be missing.
+fn known_directories(service: &InstalledService) -> Vec<(PathBuf, Kind)> {
+    let mut known = vec![(service.data_dir.clone(), Kind::Installed)];
+    for (entry, record) in catalog::list().unwrap_or_default() {
+        let kind = if entry.name == catalog::DEFAULT { Kind::Default } else { Kind::Named(entry.name) };
+        known.push((record.data_dir, kind));
+    }
+    if let Ok(path) = data_dir::choose(Mode::Dev, None) {
+        known.push((path, Kind::Default));
+    }
+    // A server that was started by hand may use it, although the service has another.
+    let usual = Path::new(installed::DATA_DIR);
+    if catalog::is_in_use(usual) {
+        known.push((usual.to_owned(), Kind::Other));
+    }
+    known
 }
 
 fn kind(data_dir: &Path, known: &[(PathBuf, Kind)]) -> Kind {
-    known.iter().find(|(path, _)| is_same(path, data_dir)).map_or(Kind::Other, |(_, kind)| kind.clone())
-}
-
-fn is_same(a: &Path, b: &Path) -> bool {
-    a == b || a.canonicalize().is_ok_and(|a| b.canonicalize().is_ok_and(|b| a == b))
+    known
+        .iter()
+        .find(|(path, _)| is_same_directory(path, data_dir))
+        .map_or(Kind::Other, |(_, kind)| kind.clone())
 }
 
 /// `None` if the directory does not exist.
 fn inspect(kind: Kind, data_dir: PathBuf, current: Option<&Context>) -> Option<Local> {
-    if !data_dir.is_dir() {
-        return None;
-    }
     let is_denied =
         |path: &Path| std::fs::read_dir(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    // The directory above the service's may be closed to this user, too.
+    let is_hidden = kind == Kind::Installed && is_denied(&data_dir);
+    if !data_dir.is_dir() && !is_hidden {
+        return None;
+    }
     // A named cluster has its lock from before it listens until after it has stopped listening.
     let is_locked = || {
         let all = catalog::list().unwrap_or_default();
-        all.iter().any(|(entry, record)| is_same(&record.data_dir, &data_dir) && entry.is_running())
+        all.iter().any(|(entry, record)| is_same_directory(&record.data_dir, &data_dir) && entry.is_running())
     };
     let state = if is_denied(&data_dir) || is_denied(&data_dir.join("tls")) {
         State::Unreadable

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use clap::parser::ValueSource;
 
 use sampan_config::args::{self, ServiceRole};
+use sampan_config::installed::assignment;
 
 /// How the first line of the environment file begins.
 pub(super) const VARIABLES_HEAD: &str = "# Written by 'sampan install'";
@@ -30,14 +31,6 @@ pub(super) fn role_name(role: ServiceRole) -> &'static str {
         ServiceRole::Server => "server",
         ServiceRole::Agent => "agent",
     }
-}
-
-/// The variable that a line sets, and its value.
-fn assignment(line: &str) -> Option<(&str, &str)> {
-    let (name, value) = line.trim().split_once('=')?;
-    let unquoted = ['\'', '"'].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-    let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    is_name.then_some((name, unquoted.unwrap_or(value)))
 }
 
 /// Whether this process has a variable that is set to nothing. Those of proxies may be in lower case.

@@ -3,6 +3,7 @@
 
 mod kept;
 mod options;
+mod outcome;
 mod plan;
 mod purge;
 mod units;
@@ -19,10 +20,14 @@ use sampan_util::file::{AtomicFile, Durability, Mode};
 
 use self::kept::Installed;
 use self::options::ServiceOptions;
-use self::plan::{Init, Step};
+use self::outcome::Inventory;
+use self::plan::Step;
 use sampan_base::error::{CommandError, WithContext};
+use sampan_base::output::print_notice;
 use sampan_config::args::{self, InstallArgs, ServiceRole, UninstallArgs};
+use sampan_config::installed::{DATA_DIR, Init, InstalledService, VARIABLES, assignment};
 use sampan_config::settings::{AgentSettings, Settings};
+use sampan_process::{mounts, paths, start_record};
 
 pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     sampan_base::system::require_linux("'sampan install'")?;
@@ -30,18 +35,16 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     // Mistakes in the options are reported first, also to a user who may not install.
     options::read(args.role, &args.options, &Installed::default())?;
     let machine = Machine::new(args.root)?;
-    let installed = Installed(machine.read(units::VARIABLES));
+    let installed = Installed(machine.read(VARIABLES));
     let restored = installed.restore(args.role, &args.options, |option| {
-        let file = installed.value("SAMPAN_CONFIG_FILE");
-        let given = options::read(args.role, &args.options, &installed).ok();
-        let file = given.as_ref().and_then(|given| given.value("config")).or(file);
-        machine.configured(file.unwrap_or(units::CONFIG_FILE), option).is_some()
+        let given = options::read(args.role, &args.options, &installed);
+        given.is_ok_and(|given| machine.planned_service(&given, &installed.0).value(option).is_some())
     });
     args.options.extend(restored.iter().map(|kept| OsString::from(&kept.argument)));
     let mut options = options::read(args.role, &args.options, &installed)?;
     if let Some(name) = args.user {
         user::validate(&name)?;
-        options.run_as(name, args.role);
+        options.user = Some(name);
     }
     let proxies = super::proxy_variables::for_service(&installed.0);
     options.variables.extend(proxies.into_iter().map(|(name, value)| (name.to_owned(), value)));
@@ -50,47 +53,89 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
         // changed.
         check(args.role, &args.options)?;
     }
-    let directories = machine.directories(&options);
-    options.mounts = machine.with_link_targets(&directories);
-    if let Some(data_dir) = directories.first().filter(|_| machine.is_this()) {
-        // A service of another user cannot record this itself.
-        sampan_process::mounts::record_mount(data_dir);
-    }
     // The restored arguments stay variables, so that the configuration file still takes precedence.
     options.arguments.retain(|argument| restored.iter().all(|kept| kept.argument != *argument));
     options.kept_lines = installed.kept_lines(args.role, &restored, &options.variables);
+    let service = machine.planned_service(&options, &units::variables(&options));
+    follow(&machine, &service, &mut options)?;
     let program = machine.own_program()?;
     for step in plan::install(machine.init, program.as_deref(), &options, !args.no_start) {
-        machine.apply(&step)?;
+        if let Err(error) = machine.apply(&step) {
+            if matches!(step, Step::Run(_)) {
+                // The init system knows only that the start has failed.
+                outcome::check_start(&service.data_dir)?;
+            }
+            return Err(error);
+        }
     }
     super::print(&installed.removed(&Installed(units::variables(&options))));
-    super::print(&machine.next_steps(args.role, &options, args.no_start));
+    super::print(&match args.no_start {
+        true => outcome::disabled(&machine),
+        false => outcome::enabled(&machine, &machine.service())?,
+    });
     Ok(ExitCode::SUCCESS)
+}
+
+/// Adapts the options to the directories and settings that the service will really have.
+fn follow(
+    machine: &Machine,
+    service: &InstalledService,
+    options: &mut ServiceOptions,
+) -> Result<(), CommandError> {
+    // An installation that is repeated must not move a service away from its data, so the option gives way.
+    if options.data_dir != service.data_dir && options.data_dir != Path::new(DATA_DIR) {
+        print_notice(&format!(
+            "the service uses {} and not {}: {} or a drop-in file names that data directory",
+            service.data_dir.display(),
+            options.data_dir.display(),
+            service.config_file.display()
+        ));
+    }
+    options.follow(service);
+    options.validate()?;
+    let mut directories = vec![service.data_dir.clone()];
+    let storage_dir = service.storage_dir();
+    if !storage_dir.starts_with(&service.data_dir) {
+        if !machine.has(&storage_dir) {
+            options.new_storage_dir = Some(storage_dir.clone());
+        }
+        directories.push(storage_dir);
+    }
+    options.mounts = machine.with_link_targets(&directories);
+    if machine.is_this() {
+        if options.user.is_some() {
+            // The user would become the owner of a directory that the mount hides.
+            directories.iter().try_for_each(|directory| mounts::require_mounted(directory))?;
+        }
+        // A service of another user cannot record this itself.
+        mounts::record_mount(&service.data_dir);
+        // An earlier failure must not be taken for that of the coming start.
+        start_record::clear(&service.data_dir);
+    }
+    Ok(())
 }
 
 pub(super) fn uninstall(args: UninstallArgs) -> Result<ExitCode, CommandError> {
     sampan_base::system::require_linux("'sampan uninstall'")?;
     let machine = Machine::new(args.root)?;
-    let variables = machine.read(units::VARIABLES);
-    let created = PathBuf::from(units::data_dir(&variables).unwrap_or("/var/lib/sampan"));
-    let data_dir = machine.configured_data_dir().unwrap_or_else(|| created.clone());
+    let service = machine.service();
     if args.purge {
-        purge::check(&machine, &data_dir)?;
+        purge::check(&machine, &service)?;
     }
-    for step in plan::uninstall(machine.init, args.purge.then_some(&data_dir)) {
+    let variables = machine.read(VARIABLES);
+    let steps = plan::uninstall(machine.init, args.purge.then_some(&service.data_dir));
+    let before = Inventory::take(&machine, service);
+    for step in steps {
         machine.apply(&step)?;
     }
-    if args.purge {
-        // If the configuration file names another data directory, the one that `install` created is still empty.
-        drop(std::fs::remove_dir(machine.path(&created)));
+    if !args.purge {
+        super::print(&before.uninstalled(&machine));
+        return Ok(ExitCode::SUCCESS);
     }
-    super::print(&match args.purge {
-        true => "sampan and its data are removed.\n".to_owned(),
-        false => format!(
-            "sampan is removed; its data stay in {}, and its configuration in /etc/sampan.\n",
-            data_dir.display()
-        ),
-    });
+    // If the configuration file has named another data directory since, the one that `install` created is still empty.
+    let created = variables.lines().filter_map(assignment).find(|(name, _)| *name == "SAMPAN_DATA_DIR");
+    drop(std::fs::remove_dir(machine.path(Path::new(created.map_or(DATA_DIR, |(_, path)| path)))));
+    super::print(&before.purged(&machine));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -132,8 +177,8 @@ fn check(role: ServiceRole, given: &[OsString]) -> Result<(), CommandError> {
 
 /// The machine on which the service is installed or uninstalled.
 struct Machine {
-    /// The folder with the other machine's root file system; `None` for this machine.
-    root: Option<PathBuf>,
+    /// The directory with the machine's root file system; `/` for this machine.
+    root: PathBuf,
     init: Init,
 }
 
@@ -141,34 +186,34 @@ impl Machine {
     fn new(root: Option<PathBuf>) -> Result<Self, CommandError> {
         let root = match root {
             Some(root) => {
-                Some(std::fs::canonicalize(&root).with_context(|| format!("--root {}", root.display()))?)
+                std::fs::canonicalize(&root).with_context(|| format!("--root {}", root.display()))?
             }
-            None if rustix::process::geteuid().is_root() => None,
+            None if rustix::process::geteuid().is_root() => PathBuf::from("/"),
             None => return Err(CommandError::new("only root may change this machine's services: use sudo")),
         };
-        let root = root.filter(|root| root != Path::new("/"));
-        let mut machine = Self { root, init: Init::Systemd };
-        let has = |path: &str| machine.path(Path::new(path)).exists();
-        let systemd = match machine.is_this() {
-            true => has("/run/systemd/system"),
-            false => has("/lib/systemd/systemd") || has("/usr/lib/systemd/systemd"),
-        };
-        if !systemd && (has("/sbin/openrc-run") || has("/usr/sbin/openrc-run")) {
-            machine.init = Init::OpenRc;
-        }
-        Ok(machine)
+        Ok(Self { init: Init::of(&root), root })
     }
 
     fn is_this(&self) -> bool {
-        self.root.is_none()
+        self.root == Path::new("/")
+    }
+
+    /// Whether commands can reach the init system. They cannot in a container or a chroot.
+    fn is_init_running(&self) -> bool {
+        let state = match self.init {
+            Init::Systemd => "/run/systemd/system",
+            Init::OpenRc => "/run/openrc",
+        };
+        self.is_this() && self.has(state)
     }
 
     /// Converts a path on the target machine to a path on this machine.
     fn path(&self, path: &Path) -> PathBuf {
-        match &self.root {
-            Some(root) => root.join(path.strip_prefix("/").unwrap_or(path)),
-            None => path.to_owned(),
-        }
+        self.root.join(path.strip_prefix("/").unwrap_or(path))
+    }
+
+    fn has(&self, path: impl AsRef<Path>) -> bool {
+        self.path(path.as_ref()).symlink_metadata().is_ok()
     }
 
     /// A file of the target machine; empty if it cannot be read.
@@ -176,58 +221,31 @@ impl Machine {
         sampan_util::text::read(&self.path(Path::new(path))).unwrap_or_default()
     }
 
-    /// The data directory in the default configuration file, unless the service reads another file. It takes precedence
-    /// over the service's environment.
-    fn configured_data_dir(&self) -> Option<PathBuf> {
-        if [plan::UNIT, plan::SCRIPT].iter().any(|service| self.read(service).contains("--config=")) {
-            return None;
-        }
-        self.configured_path(units::CONFIG_FILE, "data-dir")
+    /// The service as it is now.
+    fn service(&self) -> InstalledService {
+        InstalledService::read(&self.root)
     }
 
-    /// The service's data directory, and the directory of claims if it has its own.
-    fn directories(&self, options: &ServiceOptions) -> Vec<PathBuf> {
-        const STORAGE: &str = "default-local-storage-path";
-        let file = options.value("config").unwrap_or(units::CONFIG_FILE);
-        let data_dir = self.configured_path(file, "data-dir").unwrap_or_else(|| options.data_dir.clone());
-        let storage =
-            options.value(STORAGE).map(PathBuf::from).or_else(|| self.configured_path(file, STORAGE));
-        std::iter::once(data_dir).chain(storage).collect()
+    /// The service as it would be with these options and this environment file.
+    fn planned_service(&self, options: &ServiceOptions, variables: &str) -> InstalledService {
+        let (path, text) = plan::definition(self.init, plan::PROGRAM, options);
+        InstalledService::planned(&self.root, &[(path, &text), (VARIABLES, variables)])
     }
 
     /// The directories, and the places to which their symbolic links lead: systemd does not follow links.
     fn with_link_targets(&self, directories: &[PathBuf]) -> Vec<PathBuf> {
-        let root = self.path(Path::new("/"));
         let mut all: Vec<PathBuf> =
-            directories.iter().flat_map(|path| sampan_process::mounts::resolve_links(&root, path)).collect();
+            directories.iter().flat_map(|path| paths::resolve_links(&self.root, path)).collect();
         all.extend_from_slice(directories);
-        // A line feed would end the unit's line; the service itself waits for such a path.
-        all.retain(|path| !path.to_string_lossy().contains(char::is_control));
         all.sort();
         all.dedup();
         all
     }
 
-    /// An absolute path that an option has in a configuration file.
-    fn configured_path(&self, file: &str, option: &str) -> Option<PathBuf> {
-        self.configured(file, option).map(PathBuf::from).filter(|path| path.is_absolute())
-    }
-
-    /// The value of an option in a configuration file, if it is a string.
-    fn configured(&self, file: &str, option: &str) -> Option<String> {
-        let text = self.read(file);
-        let options: serde_json::Value =
-            serde_saphyr::from_str(&sampan_manifests::without_empty_documents(&text)).ok()?;
-        options.get(option)?.as_str().map(str::to_owned)
-    }
-
     /// The path of the running program on the target machine, if a package or `install` put it there.
     fn own_program(&self) -> Result<Option<PathBuf>, CommandError> {
         let running = sampan_upgrade::installed_path(&running_program()?);
-        let inside = match &self.root {
-            Some(root) => running.strip_prefix(root).ok().map(|inside| Path::new("/").join(inside)),
-            None => Some(running),
-        };
+        let inside = running.strip_prefix(&self.root).ok().map(|inside| Path::new("/").join(inside));
         Ok(inside.filter(|path| path.starts_with("/usr") && path != Path::new(plan::PROGRAM)))
     }
 
@@ -238,7 +256,7 @@ impl Machine {
                 create_directory(&path, *mode)
                     .with_context(|| format!("failed to create directory {}", path.display()))
             }
-            Step::Chown(path, name) => user::chown_to(&self.path(Path::new("/")), name, &self.path(path)),
+            Step::Chown(path, name) => user::chown_to(&self.root, name, &self.path(path)),
             Step::Program(path) => self.copy_program(&self.path(path)),
             Step::Write(path, text, mode) => {
                 let path = self.path(path);
@@ -271,21 +289,34 @@ impl Machine {
                 }
             }
             Step::CleanUp(data_dir) => purge::clean_up(self, data_dir),
-            Step::RemoveUsers => user::remove_created(&self.path(Path::new("/"))),
+            Step::RemoveUsers => user::remove_created(&self.root),
+            Step::Stop => self.stop(),
             Step::Run(words) => self.run(words),
             Step::Try(words) => {
-                // Errors are ignored: a service that is not running cannot be stopped.
+                // Errors are ignored: the init system may have forgotten the service already.
                 drop(self.run(words));
                 Ok(())
             }
         }
     }
 
+    fn stop(&self) -> Result<(), CommandError> {
+        let stopped = match self.init {
+            Init::Systemd => self.run(&["systemctl", "stop", "sampan"]),
+            Init::OpenRc => self.run(&["rc-service", "sampan", "stop"]),
+        };
+        // The init system refuses to stop a service that it does not know.
+        if self.service().definition.is_none() {
+            return Ok(());
+        }
+        stopped.with_context(|| "the service did not stop, so nothing was removed".to_owned())
+    }
+
     /// Runs a command of the init system. Does nothing if the target is a folder, or if the init system is not
     /// running.
     fn run(&self, words: &[&str]) -> Result<(), CommandError> {
         let [program, arguments @ ..] = words else { return Ok(()) };
-        if !self.is_this() || (self.init == Init::Systemd && !Path::new("/run/systemd/system").exists()) {
+        if !self.is_init_running() {
             return Ok(());
         }
         let failed = || format!("'{}' failed; see the service's log", words.join(" "));
@@ -309,38 +340,6 @@ impl Machine {
         let copied =
             std::fs::File::open(&from).and_then(|mut program| io::copy(&mut program, &mut new.file()));
         copied.and_then(|_| new.commit(Durability::Content)).with_context(cannot)
-    }
-
-    /// The message after the installation: which commands the user can run next.
-    fn next_steps(&self, role: ServiceRole, options: &ServiceOptions, no_start: bool) -> String {
-        let (start, state, log) = match self.init {
-            Init::Systemd => {
-                ("systemctl enable --now sampan", "systemctl status sampan", "journalctl -fu sampan")
-            }
-            Init::OpenRc => (
-                "rc-update add sampan && rc-service sampan start",
-                "rc-service sampan status",
-                "tail -f /var/log/sampan.log",
-            ),
-        };
-        let kubectl = match role {
-            ServiceRole::Server => {
-                format!("  export KUBECONFIG={}\n", options.kubeconfig().unwrap_or("/etc/sampan/sampan.yaml"))
-            }
-            ServiceRole::Agent => String::new(),
-        };
-        match (&self.root, no_start) {
-            (Some(root), false) => {
-                format!("sampan is installed in {}, and starts with that machine.\n", root.display())
-            }
-            (Some(root), true) => {
-                format!("sampan is installed in {}; '{start}' starts it there.\n", root.display())
-            }
-            (None, true) => format!("sampan is installed; '{start}' starts it.\n"),
-            (None, false) => {
-                format!("sampan runs, and starts with the machine.\n\n{kubectl}  {state}\n  {log}\n")
-            }
-        }
     }
 }
 

@@ -11,6 +11,7 @@ use clap::{ArgMatches, ValueHint};
 use super::kept::{Installed, role_name};
 use sampan_base::error::CommandError;
 use sampan_config::args::{self, ServiceRole};
+use sampan_config::installed::{DATA_DIR, InstalledService};
 
 /// Options with secrets, and the environment variables that replace them: process lists and unit files are readable
 /// for all users.
@@ -19,8 +20,8 @@ const SECRETS: [(&str, &str); 3] = [
     ("snapshot-s3-access-key", "AWS_ACCESS_KEY_ID"),
     ("snapshot-s3-secret-key", "AWS_SECRET_ACCESS_KEY"),
 ];
-/// The default data directory of the service.
-const DATA_DIR: &str = "/var/lib/sampan";
+/// The characters that the units, scripts and environment files cannot quote.
+pub(super) const UNQUOTABLE: [char; 3] = ['\n', '\r', '\''];
 /// The time that the service gets to stop in addition to the pods' grace period.
 const AFTER_PODS: Duration = Duration::from_secs(30);
 
@@ -33,7 +34,10 @@ pub(super) struct ServiceOptions {
     pub(super) variables: Vec<(String, String)>,
     /// The other lines of the environment file, from an earlier installation.
     pub(super) kept_lines: Vec<String>,
+    /// The data directory: that of the options, and after [`Self::follow`] the one that the service uses.
     pub(super) data_dir: PathBuf,
+    /// A directory of claims elsewhere that is missing, and that the service's user may be unable to create.
+    pub(super) new_storage_dir: Option<PathBuf>,
     /// The directories whose file systems must be mounted before the service starts.
     pub(super) mounts: Vec<PathBuf>,
     /// How long the init system waits for the service to stop.
@@ -43,24 +47,27 @@ pub(super) struct ServiceOptions {
 }
 
 impl ServiceOptions {
-    /// Lets the service run as `user`, who can write to the data directory only.
-    pub(super) fn run_as(&mut self, user: String, role: ServiceRole) {
-        if role == ServiceRole::Server && self.kubeconfig().is_none() {
-            self.arguments
-                .push(format!("--write-kubeconfig={}", self.data_dir.join("kubeconfig.yaml").display()));
+    /// Adapts the options to the settings that the service resolves from them and from its configuration file.
+    pub(super) fn follow(&mut self, service: &InstalledService) {
+        self.data_dir.clone_from(&service.data_dir);
+        self.stop_timeout = AFTER_PODS + service.grace_period();
+        // A user other than root can write to the data directory only.
+        let is_server = service.role == Some(ServiceRole::Server);
+        if is_server && self.user.is_some() && service.value("write-kubeconfig").is_none() {
+            let kubeconfig = self.data_dir.join("kubeconfig.yaml");
+            self.arguments.push(format!("--write-kubeconfig={}", kubeconfig.display()));
         }
-        self.user = Some(user);
     }
 
-    /// The kubeconfig's path, if an argument names one.
-    pub(super) fn kubeconfig(&self) -> Option<&str> {
-        self.value("write-kubeconfig")
-    }
-
-    /// The value of an option, if an argument has it.
-    pub(super) fn value(&self, option: &str) -> Option<&str> {
-        let prefix = format!("--{option}=");
-        self.arguments.iter().find_map(|argument| argument.strip_prefix(&prefix))
+    /// Refuses what a service's definition cannot hold.
+    pub(super) fn validate(&self) -> Result<(), CommandError> {
+        let values = self.variables.iter().map(|(_, value)| value);
+        match self.arguments.iter().chain(values).find(|text| text.contains(UNQUOTABLE)) {
+            Some(text) => Err(CommandError::new(format!(
+                "{text:?}: a service's arguments cannot contain newlines or quotation marks; set it in /etc/sampan/config.yaml"
+            ))),
+            None => Ok(()),
+        }
     }
 }
 
@@ -87,9 +94,9 @@ pub(super) fn read(
         kept_lines: Vec::new(),
         user: None,
         mounts: Vec::new(),
+        new_storage_dir: None,
         data_dir: PathBuf::from(DATA_DIR),
-        stop_timeout: AFTER_PODS
-            + matches.get_one::<Duration>("shutdown_grace_period").copied().unwrap_or_default(),
+        stop_timeout: AFTER_PODS,
     };
     for argument in command.get_arguments() {
         let Some(long) = argument.get_long() else { continue };
@@ -118,17 +125,8 @@ pub(super) fn read(
     options.variables.extend(otlp.into_iter().map(|(name, value)| (name.to_owned(), value)));
     let data_dir = options.data_dir.display().to_string();
     options.variables.push(("SAMPAN_DATA_DIR".to_owned(), data_dir));
-    match options
-        .arguments
-        .iter()
-        .chain(options.variables.iter().map(|(_, value)| value))
-        .find(|text| text.contains(['\n', '\r', '\'']))
-    {
-        Some(text) => Err(CommandError::new(format!(
-            "{text:?}: a service's arguments cannot contain newlines or quotation marks; set it in /etc/sampan/config.yaml"
-        ))),
-        None => Ok(options),
-    }
+    options.validate()?;
+    Ok(options)
 }
 
 /// The values that were given for an option; `None` for an option without a value. Paths are made absolute, because
@@ -157,6 +155,8 @@ fn values(matches: &ArgMatches, argument: &clap::Arg) -> Result<Vec<Option<Strin
 
 #[cfg(test)]
 mod tests {
+    use sampan_config::installed::{CONFIG_FILE, UNIT};
+
     use super::*;
 
     fn options(line: &str) -> Result<ServiceOptions, String> {
@@ -179,9 +179,24 @@ mod tests {
             read.variables,
             [("SAMPAN_TOKEN".into(), "K1.x".into()), ("SAMPAN_DATA_DIR".into(), here.display().to_string())]
         );
-        assert_eq!(read.stop_timeout, Duration::from_secs(90));
-        let slow = options("--shutdown-grace-period 5m").unwrap();
-        assert_eq!((slow.stop_timeout, slow.data_dir), (Duration::from_secs(330), DATA_DIR.into()));
+    }
+
+    #[test]
+    fn the_configuration_file_decides_what_the_options_leave_open() {
+        let root = tempfile::tempdir().unwrap();
+        let followed = |config: &str| {
+            let mut options = options("").unwrap();
+            options.user = Some("edge".to_owned());
+            let files = [(UNIT, "ExecStart=sampan server"), (CONFIG_FILE, config)];
+            options.follow(&InstalledService::planned(root.path(), &files));
+            options
+        };
+        let moved = followed("data-dir: /data\nshutdown-grace-period: 5m");
+        assert_eq!((moved.stop_timeout, moved.data_dir), (Duration::from_secs(330), "/data".into()));
+        assert_eq!(moved.arguments.last().unwrap(), "--write-kubeconfig=/data/kubeconfig.yaml");
+        let named = followed("write-kubeconfig: /run/k.yaml");
+        assert_eq!((named.stop_timeout, named.data_dir), (Duration::from_secs(90), DATA_DIR.into()));
+        assert!(!named.arguments.concat().contains("kubeconfig"));
     }
 
     #[test]

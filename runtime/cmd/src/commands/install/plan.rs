@@ -4,13 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::options::ServiceOptions;
 use super::units;
-
-/// The init system of a machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Init {
-    Systemd,
-    OpenRc,
-}
+use sampan_config::installed::{Init, SCRIPT, UNIT, VARIABLES};
 
 /// A step. Paths are absolute paths on the target machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +25,8 @@ pub(super) enum Step {
     RemoveAll(PathBuf),
     /// Removes what the stopped node with this data directory has left elsewhere on the machine.
     CleanUp(PathBuf),
+    /// Stops the service, if there is one.
+    Stop,
     /// Removes the users that `Chown` has created.
     RemoveUsers,
     /// Runs a command of the init system, if that is running; an error is reported to the user.
@@ -39,15 +35,13 @@ pub(super) enum Step {
     Try(&'static [&'static str]),
 }
 
-const CONFIGURATION: &str = "/etc/sampan";
+pub(super) const CONFIGURATION: &str = "/etc/sampan";
 /// The path to which the program is copied if no package installed it.
 pub(super) const PROGRAM: &str = "/usr/local/bin/sampan";
 /// The binaries of upgrades beside it.
 const STAGED: &str = "/usr/local/bin/.sampan-upgrade";
-pub(super) const UNIT: &str = "/etc/systemd/system/sampan.service";
 const DROP_INS: &str = "/etc/systemd/system/sampan.service.d";
 const WANTS_LINK: &str = "/etc/systemd/system/multi-user.target.wants/sampan.service";
-pub(super) const SCRIPT: &str = "/etc/init.d/sampan";
 const RUNLEVEL: &str = "/etc/runlevels/default/sampan";
 
 /// The steps that install the service. `program` is the path of the binary if it is installed already; if `None`, it
@@ -61,23 +55,23 @@ pub(super) fn install(
     let mut steps =
         vec![Step::Directory(CONFIGURATION.into(), 0o755), Step::Directory(options.data_dir.clone(), 0o700)];
     steps.extend(options.user.clone().map(|user| Step::Chown(options.data_dir.clone(), user)));
-    steps.push(Step::Write(units::VARIABLES.into(), units::variables(options), 0o600));
+    if let (Some(user), Some(storage_dir)) = (&options.user, &options.new_storage_dir) {
+        steps.push(Step::Directory(storage_dir.clone(), 0o700));
+        steps.push(Step::Chown(storage_dir.clone(), user.clone()));
+    }
+    steps.push(Step::Write(VARIABLES.into(), units::variables(options), 0o600));
     if program.is_none() {
         steps.push(Step::Program(PROGRAM.into()));
     }
     let program = program.unwrap_or(Path::new(PROGRAM)).to_string_lossy();
-    let (link, to) = match init {
-        Init::Systemd => {
-            steps.push(Step::Write(UNIT.into(), units::systemd(&program, options), 0o644));
-            (WANTS_LINK, UNIT)
-        }
-        Init::OpenRc => {
-            steps.push(Step::Write(SCRIPT.into(), units::openrc(&program, options), 0o755));
-            (RUNLEVEL, SCRIPT)
-        }
+    let (path, text) = definition(init, &program, options);
+    let (link, mode) = match init {
+        Init::Systemd => (WANTS_LINK, 0o644),
+        Init::OpenRc => (RUNLEVEL, 0o755),
     };
+    steps.push(Step::Write(path.into(), text, mode));
     steps.push(match start {
-        true => Step::Link(link.into(), to.into()),
+        true => Step::Link(link.into(), path.into()),
         false => Step::Remove(link.into()),
     });
     if init == Init::Systemd {
@@ -90,16 +84,21 @@ pub(super) fn install(
     steps
 }
 
+/// The path and the content of the unit or the script.
+pub(super) fn definition(init: Init, program: &str, options: &ServiceOptions) -> (&'static str, String) {
+    match init {
+        Init::Systemd => (UNIT, units::systemd(program, options)),
+        Init::OpenRc => (SCRIPT, units::openrc(program, options)),
+    }
+}
+
 /// The steps that remove the service, and the data and all other traces if `data_dir` is given.
 pub(super) fn uninstall(init: Init, data_dir: Option<&Path>) -> Vec<Step> {
-    let mut steps = vec![match init {
-        Init::Systemd => Step::Try(&["systemctl", "stop", "sampan"]),
-        Init::OpenRc => Step::Try(&["rc-service", "sampan", "stop"]),
-    }];
+    let mut steps = vec![Step::Stop];
     // The container runtime needs the program for this, as its CNI plugin.
     steps.extend(data_dir.map(|data_dir| Step::CleanUp(data_dir.into())));
     steps.extend(
-        [WANTS_LINK, UNIT, RUNLEVEL, SCRIPT, units::VARIABLES, PROGRAM].map(|path| Step::Remove(path.into())),
+        [WANTS_LINK, UNIT, RUNLEVEL, SCRIPT, VARIABLES, PROGRAM].map(|path| Step::Remove(path.into())),
     );
     steps.push(Step::RemoveAll(STAGED.into()));
     if init == Init::Systemd {
@@ -125,6 +124,7 @@ mod tests {
             variables: Vec::new(),
             kept_lines: Vec::new(),
             data_dir: "/srv/sampan".into(),
+            new_storage_dir: None,
             user: None,
             mounts: Vec::new(),
             stop_timeout: Duration::from_secs(90),
@@ -176,10 +176,7 @@ mod tests {
     #[test]
     fn a_purge_cleans_up_after_the_service_has_stopped_and_before_the_program_goes() {
         let steps = uninstall(Init::Systemd, Some(Path::new("/srv/sampan")));
-        assert_eq!(
-            steps[..2],
-            [Step::Try(&["systemctl", "stop", "sampan"]), Step::CleanUp("/srv/sampan".into())]
-        );
+        assert_eq!(steps[..2], [Step::Stop, Step::CleanUp("/srv/sampan".into())]);
         let kept = uninstall(Init::Systemd, None);
         assert!(!kept.iter().any(|step| matches!(step, Step::CleanUp(_) | Step::RemoveUsers)));
     }

@@ -6,15 +6,26 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use sampan_kubelet::paths::{memory_directories, remove_tree};
+use sampan_upgrade::{Directory, control};
 
 use super::Machine;
 use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::system::{mounts_below, unmount};
+use sampan_config::installed::InstalledService;
 use sampan_node::linux::{self, installed::Installed};
 
-/// Refuses to delete a data directory that has files or mounts of others. Changes nothing.
-pub(super) fn check(machine: &Machine, data_dir: &Path) -> Result<(), CommandError> {
+/// Refuses to delete a data directory that is uncertain or not mounted, or has files or mounts of others. Changes nothing.
+pub(super) fn check(machine: &Machine, service: &InstalledService) -> Result<(), CommandError> {
+    if let Some(error) = service.config_error.clone() {
+        let text =
+            "the data directory is unknown; correct the configuration file, or uninstall without --purge";
+        return Err(CommandError::caused(text, error));
+    }
+    let data_dir = &service.data_dir;
+    if machine.is_this() {
+        sampan_process::mounts::require_mounted(data_dir)?;
+    }
     let held = machine.path(data_dir);
     if !held.exists() {
         return Ok(());
@@ -38,6 +49,12 @@ pub(super) fn check(machine: &Machine, data_dir: &Path) -> Result<(), CommandErr
 
 /// Cleans up after the node with this data directory, which has stopped.
 pub(super) fn clean_up(machine: &Machine, data_dir: &Path) -> Result<(), CommandError> {
+    if control::is_running(&Directory::new(&machine.path(data_dir))) {
+        return Err(CommandError::new(format!(
+            "a server or agent still uses {}, so nothing was removed; stop it first",
+            data_dir.display()
+        )));
+    }
     let runtime = match machine.is_this() {
         true => linux::installed::remove_pods(data_dir)?,
         false => Installed::read(&machine.path(data_dir)).map(|found| found.map(|path| machine.path(path))),
@@ -49,6 +66,7 @@ pub(super) fn clean_up(machine: &Machine, data_dir: &Path) -> Result<(), Command
     if !machine.is_this() {
         return Ok(());
     }
+    sampan_process::start_record::clear(data_dir);
     unmount_below(&pods(data_dir))?;
     for directory in memory_directories(&data_dir.join("kubelet")) {
         unmount_below(&directory)?;

@@ -1,17 +1,19 @@
 //! The service definitions for the init systems: a systemd unit and an OpenRC script.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
 
 use super::kept::VARIABLES_HEAD;
-use super::options::ServiceOptions;
+use super::options::{ServiceOptions, UNQUOTABLE};
+use sampan_config::installed::{CONFIG_FILE, VARIABLES};
+use sampan_process::mounts::RETRY_VARIABLE;
 
-/// The file with the service's environment variables, for both init systems.
-pub(super) const VARIABLES: &str = "/etc/sampan/sampan.env";
-/// The default configuration file.
-pub(super) const CONFIG_FILE: &str = "/etc/sampan/config.yaml";
 /// The service's log with OpenRC.
 pub(super) const LOG: &str = "/var/log/sampan.log";
 
+/// The length limit of the name of a unit.
+const MAX_UNIT_NAME: usize = 255;
 /// What a service needs without root: for routes and tunnels, ports below 1024, and announcements of addresses.
 const CAPABILITIES: [&str; 3] = ["CAP_NET_ADMIN", "CAP_NET_BIND_SERVICE", "CAP_NET_RAW"];
 
@@ -22,20 +24,26 @@ pub(super) fn systemd(program: &str, options: &ServiceOptions) -> String {
     let user = options.user.as_ref().map_or_else(String::new, |user| {
         format!("User={user}\nAmbientCapabilities={}\nNoNewPrivileges=yes\n", CAPABILITIES.join(" "))
     });
-    let mounts: Vec<String> = options.mounts.iter().map(|path| path_word(&path.to_string_lossy())).collect();
-    let mounts = mounts.join(" ");
+    let mounts = mount_units(&options.mounts).join(" ");
+    // systemd replaces no variables in this setting.
+    let data_dir = quoted(&public_data_dir(options)).replace("$$", "$");
     format!(
         "# Written by 'sampan install', which replaces it; changes of your own belong into
 # {CONFIG_FILE} or /etc/systemd/system/sampan.service.d/.
 [Unit]
 Description=WebAssembly edge orchestrator with the Kubernetes API
 After=network.target containerd.service crio.service
-RequiresMountsFor={mounts}
+# A required mount that fails would keep the service from starting for good. sampan waits for its mounts itself.
+Wants={mounts}
+After={mounts}
 StartLimitIntervalSec=0
 
 [Service]
 Type=notify
 ExecStart={}
+Environment={RETRY_VARIABLE}=60
+# This line is for the commands of users who cannot read the file below, which overrides it.
+Environment={data_dir}
 EnvironmentFile={VARIABLES}
 WatchdogSec=60
 Restart=always
@@ -71,11 +79,46 @@ fn quoted(word: &str) -> String {
     text + "\""
 }
 
-/// A path in a unit's list of paths, in which systemd replaces specifiers but no variables.
-fn path_word(path: &str) -> String {
-    let is_plain =
-        path.chars().all(|character| character.is_ascii_alphanumeric() || "/._-".contains(character));
-    if is_plain { path.to_owned() } else { quoted(path).replace("$$", "$") }
+/// The assignment of the data directory that all users can read.
+fn public_data_dir(options: &ServiceOptions) -> String {
+    let path = options.data_dir.to_string_lossy();
+    // Such a path is from the configuration file, where commands find it too.
+    if path.contains(UNQUOTABLE) {
+        return "SAMPAN_DATA_DIR=".to_owned();
+    }
+    format!("SAMPAN_DATA_DIR={path}")
+}
+
+/// The names of all mount units that could hold these directories. systemd ignores those that do not exist.
+fn mount_units(directories: &[PathBuf]) -> Vec<String> {
+    let mut units = BTreeSet::new();
+    for point in directories.iter().flat_map(|directory| directory.ancestors()) {
+        let unit = format!("{}.mount", escape_path(point));
+        if point.parent().is_some() && unit.len() <= MAX_UNIT_NAME {
+            units.insert(unit);
+        }
+    }
+    units.into_iter().collect()
+}
+
+/// Does what `systemd-escape --path` does.
+fn escape_path(path: &Path) -> String {
+    let mut name = String::new();
+    for component in path.components().skip(1) {
+        if !name.is_empty() {
+            name.push('-');
+        }
+        for &byte in component.as_os_str().as_encoded_bytes() {
+            let is_leading_dot = byte == b'.' && name.is_empty();
+            if (byte.is_ascii_alphanumeric() || b":_.".contains(&byte)) && !is_leading_dot {
+                name.push(char::from(byte));
+            } else {
+                // Writing to a String cannot fail.
+                let _ = write!(name, "\\x{byte:02x}");
+            }
+        }
+    }
+    name
 }
 
 /// The script for OpenRC.
@@ -91,6 +134,7 @@ pub(super) fn openrc(program: &str, options: &ServiceOptions) -> String {
              start_pre() {{ checkpath --file --mode 0600 --owner {user} \"$output_log\"; }}\n"
         )
     });
+    let data_dir = public_data_dir(options);
     format!(
         "#!/sbin/openrc-run
 # Written by 'sampan install', which replaces it; changes of your own belong into {CONFIG_FILE}.
@@ -106,6 +150,8 @@ output_log={LOG}
 error_log={LOG}
 rc_ulimit=\"-n 1048576\"
 {user}
+# This line is for the commands of users who cannot read the file below, which overrides it.
+export '{data_dir}'
 set -a
 . {VARIABLES}
 set +a
@@ -132,14 +178,11 @@ pub(super) fn variables(options: &ServiceOptions) -> String {
     text
 }
 
-/// Reads the data directory from such a file.
-pub(super) fn data_dir(variables: &str) -> Option<&str> {
-    variables.lines().find_map(|line| line.strip_prefix("SAMPAN_DATA_DIR='")?.strip_suffix('\''))
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use sampan_config::installed::{InstalledService, SCRIPT, UNIT};
 
     use super::*;
 
@@ -151,8 +194,9 @@ mod tests {
             variables: vec![("SAMPAN_DATA_DIR".into(), "/srv/my data".into())],
             kept_lines: Vec::new(),
             data_dir: "/srv/my data".into(),
+            new_storage_dir: None,
             user: None,
-            mounts: vec!["/srv/my data".into(), "/mnt/ssd".into(), "/$a/5%".into()],
+            mounts: vec!["/srv/my data".into(), "/mnt/ssd".into(), "/.a-b/5%".into()],
             stop_timeout: Duration::from_secs(90),
         }
     }
@@ -166,7 +210,28 @@ mod tests {
             r#""/usr/local/bin/sampan" "server" "--node-label=a=b c" "--audit-log-path=/$$HOME/100%%\\\"""#
         );
         assert!(unit.contains("\nTimeoutStopSec=90\n"));
-        assert!(unit.contains("\nRequiresMountsFor=\"/srv/my data\" /mnt/ssd \"/$a/5%%\"\n"), "{unit}");
+    }
+
+    #[test]
+    fn mounts_are_wanted_and_not_required() {
+        let unit = systemd("/usr/local/bin/sampan", &options());
+        let mounts =
+            r"\x2ea\x2db-5\x25.mount \x2ea\x2db.mount mnt-ssd.mount mnt.mount srv-my\x20data.mount srv.mount";
+        assert!(unit.contains(&format!("\nWants={mounts}\nAfter={mounts}\n")), "{unit}");
+        assert!(!unit.contains("\nRequires"), "{unit}");
+    }
+
+    #[test]
+    fn commands_read_what_is_written_even_without_the_variables() {
+        let root = tempfile::tempdir().unwrap();
+        let options = ServiceOptions { data_dir: "/srv/$a \"5%\\".into(), ..options() };
+        for (path, text) in
+            [(UNIT, systemd("/bin/sampan", &options)), (SCRIPT, openrc("/bin/sampan", &options))]
+        {
+            let service = InstalledService::planned(root.path(), &[(path, &text)]);
+            assert_eq!(service.data_dir, options.data_dir, "{text}");
+            assert_eq!(service.value("audit-log-path").unwrap(), "/$HOME/100%\\\"", "{text}");
+        }
     }
 
     #[test]
@@ -192,7 +257,5 @@ mod tests {
             String::from_utf8(output.stdout).unwrap(),
             "/srv/my data|server|--node-label=a=b c|--audit-log-path=/$HOME/100%\\\"|"
         );
-        assert_eq!(data_dir(&variables(&options())), Some("/srv/my data"));
-        assert_eq!(data_dir("X='1'\n"), None);
     }
 }

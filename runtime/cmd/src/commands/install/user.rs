@@ -7,6 +7,7 @@ use std::process::Command;
 use sampan_util::bounded;
 
 use sampan_base::error::{CommandError, WithContext};
+use sampan_config::installed::user_ids;
 
 /// The comment of the accounts that `install` creates. Only these are removed again.
 const COMMENT: &str = "Created by sampan install";
@@ -28,7 +29,7 @@ pub(super) fn validate(name: &str) -> Result<(), CommandError> {
 /// Makes the user `name` of the root file system `root` the owner of `folder`; creates the user if it is missing.
 pub(super) fn chown_to(root: &Path, name: &str, folder: &Path) -> Result<(), CommandError> {
     let cannot = || format!("failed to change the owner of {} to {name}", folder.display());
-    let known = look_up(root, name);
+    let known = user_ids(root, name);
     let is_own = known.map(|(user, _)| user) == Some(folder.metadata().with_context(cannot)?.uid());
     if !is_own && folder.read_dir().with_context(cannot)?.next().is_some() {
         return Err(
@@ -43,13 +44,6 @@ pub(super) fn chown_to(root: &Path, name: &str, folder: &Path) -> Result<(), Com
     std::os::unix::fs::chown(folder, Some(user), Some(group)).with_context(cannot)
 }
 
-/// The IDs of a user and of its group.
-fn look_up(root: &Path, name: &str) -> Option<(u32, u32)> {
-    let accounts = bounded::read_small_string(root.join("etc/passwd")).ok()?;
-    let mut fields = accounts.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?.split(':');
-    Some((fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?))
-}
-
 fn create(root: &Path, name: &str) -> Result<(u32, u32), CommandError> {
     let cannot = || format!("useradd cannot create the user {name}; create it yourself");
     let output = Command::new("useradd")
@@ -59,7 +53,7 @@ fn create(root: &Path, name: &str) -> Result<(u32, u32), CommandError> {
         .arg(name)
         .output()
         .with_context(cannot)?;
-    look_up(root, name)
+    user_ids(root, name)
         .ok_or_else(|| String::from_utf8_lossy(&output.stderr).trim().to_owned())
         .with_context(cannot)
 }
