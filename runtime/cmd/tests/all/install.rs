@@ -17,6 +17,12 @@ fn ok(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
+fn write(root: &Path, path: &str, text: &str) {
+    let path = root.join(path);
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, text).unwrap();
+}
+
 fn mode(path: &Path) -> u32 {
     std::fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
@@ -145,8 +151,7 @@ fn a_purge_leaves_only_the_files_of_other_programs() {
         ("etc/systemd/system/sampan.service.d/limits.conf", ""),
         ("var/log/sampan.log", ""),
     ] {
-        std::fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
-        std::fs::write(root.join(path), text).unwrap();
+        write(root, path, text);
     }
     std::fs::set_permissions(root.join("data/sampan"), std::fs::Permissions::from_mode(0o700)).unwrap();
     std::fs::create_dir_all(root.join("opt/cni/bin")).unwrap();
@@ -166,6 +171,74 @@ fn a_purge_leaves_only_the_files_of_other_programs() {
         }
     }
     assert_eq!(left, [root.join("etc/cni/net.d/99-other.conflist")]);
+}
+
+#[test]
+fn an_installation_follows_the_configuration_file() {
+    let machine = tempfile::tempdir().unwrap();
+    let root = machine.path();
+    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    write(root, "etc/passwd", &format!("edge:x:{user}:{group}:::\n"));
+    let config = "data-dir: /real\nwrite-kubeconfig: /real/k.yaml\nshutdown-grace-period: 5m\n";
+    write(root, "etc/sampan/config.yaml", config);
+    let output = run("install", root, &["server", "--user", "edge", "--data-dir", "/given"]);
+    ok(&output);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("uses /real and not /given"), "{output:?}");
+    assert!(root.join("real").is_dir() && !root.join("given").exists());
+    let unit = std::fs::read_to_string(root.join("etc/systemd/system/sampan.service")).unwrap();
+    assert!(unit.contains("\nTimeoutStopSec=330\n") && unit.contains("\nWants=real.mount\n"), "{unit}");
+    assert!(!unit.contains("--write-kubeconfig"), "{unit}");
+}
+
+#[test]
+fn uninstall_says_what_it_has_removed_and_what_stays() {
+    let machine = tempfile::tempdir().unwrap();
+    let root = machine.path();
+    assert_eq!(ok(&run("uninstall", root, &[])), "No service was installed.\n");
+
+    write(root, "site.yaml", "data-dir: /data\ndefault-local-storage-path: /claims\n");
+    ok(&run("install", root, &["server", "--config", "/site.yaml", "--write-kubeconfig", "/k.yaml"]));
+    write(root, "claims/a", "");
+    write(root, "k.yaml", "");
+    write(root, "site.yaml", "data-dir: [");
+    let refused = run("uninstall", root, &["--purge"]);
+    assert!(!refused.status.success() && root.join("etc/sampan").exists(), "{refused:?}");
+
+    write(root, "site.yaml", "data-dir: /data\ndefault-local-storage-path: /claims\n");
+    let said = ok(&run("uninstall", root, &["--purge"]));
+    for part in
+        ["service is removed", "/data is deleted", "/claims stays", "/k.yaml stays", "/site.yaml stays"]
+    {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+    assert!(!root.join("data").exists());
+
+    write(root, "usr/lib/systemd/system/sampan.service", "ExecStart=/usr/bin/sampan agent\n");
+    write(root, "usr/bin/sampan", "");
+    let said = ok(&run("uninstall", root, &[]));
+    assert!(said.contains("sampan.service stays") && said.contains("/usr/bin/sampan stays"), "{said}");
+    assert!(!said.contains("removed"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_says_why_a_start_has_failed_until_one_succeeds() {
+    let health = |server: &Machine| {
+        let output = server.run(&["health"]);
+        (output.status.code(), String::from_utf8(output.stdout).unwrap())
+    };
+    let mut server = Machine::server("s1", &["--frobnicate"]);
+    server.refused();
+    let (code, said) = health(&server);
+    assert!(code == Some(2) && said.contains("it failed") && said.contains("--frobnicate"), "{said}");
+
+    server.set_arguments(&["server", "--disable-agent", "--bind-address", "127.0.0.1"]);
+    server.start().await;
+    server.ok(&["health", "--wait"]);
+    // The refusal of a second process is not the first one's failure.
+    server.refused();
+    server.stop();
+    let (code, said) = health(&server);
+    assert!(code == Some(2) && !said.contains("it failed"), "{said}");
 }
 
 #[test]

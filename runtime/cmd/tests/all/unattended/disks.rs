@@ -211,6 +211,8 @@ async fn a_server_waits_for_the_mount_that_it_has_had() {
     run(&format!("umount {}", disk.0.display()));
     server.spawn_again();
     until("it waits", &server, || async { server.errors().contains("to be mounted").then_some(()) }).await;
+    until("health says so", &server, || async { health(&server).contains("to be mounted").then_some(()) })
+        .await;
     assert_eq!(disk.0.read_dir().unwrap().count(), 0);
     let mount = format!("mount --bind {} {}", aside.path().display(), disk.0.display());
     run(&mount);
