@@ -57,7 +57,7 @@ pub(super) async fn pack_all(
     let scratch = tempfile::tempdir().with_context(cannot)?;
     let packer = Packer {
         given,
-        own: own.filter(|path| path.exists()).and_then(|path| Library::open(&path).ok()),
+        own: own.filter(|path| path.exists()).and_then(|path| open_own(&path)),
         registry: Arc::new(super::registries(args.private_registry.as_deref(), &args.data).client()),
         pulled: Arc::new(Library::open(scratch.path()).with_context(cannot)?),
         library: Library::open(&directory.join(IMAGES)).with_context(cannot)?,
@@ -159,6 +159,18 @@ impl Packer<'_> {
         let image =
             self.library.copy_image_from(&self.pulled, name)?.ok_or("the pulled image has disappeared")?;
         Ok(Packed::Wasm(Box::new(image)))
+    }
+}
+
+/// Opens this machine's images. Those of a service with its own user are open to that user only.
+fn open_own(path: &Path) -> Option<Library> {
+    match Library::open(path) {
+        Ok(library) => Some(library),
+        Err(error) => {
+            let why = sampan_util::error::chain(&error);
+            print_notice(&format!("this machine's images are not used: {why}"));
+            None
+        }
     }
 }
 

@@ -67,7 +67,11 @@ fn other_owner(data_dir: &Path) -> Option<(Uid, Gid)> {
     // Root may run a service in a user's directory, so that alone shows nothing once the service has run.
     let is_run_by_its_owner = match InstalledService::with_data_dir(data_dir) {
         Some(service) if service.definition.is_some() => service.user.is_some(),
-        _ => outer.symlink_metadata().is_err(),
+        _ => {
+            let has_roots_images =
+                data_dir.join("images").symlink_metadata().is_ok_and(|images| images.uid() == 0);
+            outer.symlink_metadata().is_err() && !has_roots_images
+        }
     };
     let mut directories = Vec::new();
     if is_run_by_its_owner {
