@@ -230,8 +230,9 @@ async fn serve_client(mut stream: UnixStream, state: &SocketState) {
 async fn status(SocketState { settings, health, supervisor }: &SocketState) -> Status {
     let Parts { store, link, node, api, .. } = health.parts();
     let mut status = Status { pid: std::process::id(), version: VERSION.to_owned(), ..Status::default() };
-    status.damage = kept::findings(&settings.data_dir, kept::Outcome::Lost);
-    status.warnings = kept::findings(&settings.data_dir, kept::Outcome::Repaired);
+    status.warnings = kept::findings(&settings.data_dir, kept::Outcome::Lost);
+    status.is_damaged = !status.warnings.is_empty();
+    status.warnings.extend(kept::findings(&settings.data_dir, kept::Outcome::Repaired));
     if let Some(problem) = health.liveness().problem() {
         // The other checks might get stuck too.
         status.problems.push(problem);

@@ -55,8 +55,8 @@ pub struct Status {
     pub problems: Vec<String>,
     /// What deserves attention although it is healthy.
     pub warnings: Vec<String>,
-    /// The damaged files that could not be repaired, each with what is lost and the cure. Another version cures none.
-    pub damage: Vec<String>,
+    /// Whether a damaged file could not be repaired. The warnings name it, so that earlier versions print it too.
+    pub is_damaged: bool,
     /// Whether it is an agent without a connection to a server.
     pub offline: bool,
     /// The pods of its node that are meant to run.

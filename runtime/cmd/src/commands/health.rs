@@ -74,7 +74,7 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
 /// The exit code and its reason, followed by a line for each warning and each Release that is not ready.
 fn evaluate(status: &Status, args: &HealthArgs) -> (u8, String) {
     let (code, mut text) = worst_finding(status, args);
-    text.extend(status.damage.iter().flat_map(|damage| ["\n", damage.as_str()]));
+
     text.extend(status.warnings.iter().flat_map(|warning| ["\n", warning.as_str()]));
     text.extend(status.releases.iter().flat_map(|release| ["\n", release.summary.as_str()]));
     // It changes no exit code: an update tool would roll back for it, which cures nothing.
@@ -87,7 +87,7 @@ fn worst_finding(status: &Status, args: &HealthArgs) -> (u8, String) {
     let unready: Vec<_> = names(PodState::NotReady).collect();
     if !status.problems.is_empty() {
         (UNHEALTHY, format!("not healthy: {}", status.problems.join("; ")))
-    } else if !status.damage.is_empty() && !args.ignore_damage {
+    } else if status.is_damaged && !args.ignore_damage {
         (UNHEALTHY, "not healthy: it has damaged files that could not be repaired".to_owned())
     } else if status.offline && !args.allow_offline {
         (UNHEALTHY, "not healthy: the agent is not connected to a server".to_owned())
@@ -125,6 +125,8 @@ mod tests {
             (release(true), "--wait", PODS_NOT_READY),
             (release(true), "--ignore-pods", HEALTHY),
             (release(false), "--wait", HEALTHY),
+            (Status { is_damaged: true, ..Status::default() }, "--ignore-pods", UNHEALTHY),
+            (Status { is_damaged: true, ..Status::default() }, "--ignore-damage", HEALTHY),
             (with(PodState::Ready), "--wait", HEALTHY),
             (with(PodState::Failed), "--wait=3s", HEALTHY),
             (with(PodState::NotReady), "--wait 3s", PODS_NOT_READY),
