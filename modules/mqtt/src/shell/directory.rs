@@ -3,6 +3,7 @@
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use wasip2::filesystem::preopens::get_directories;
 use wasip2::filesystem::types::{Descriptor, DescriptorFlags, ErrorCode, OpenFlags, PathFlags};
@@ -11,6 +12,8 @@ use crate::store::Disk;
 
 /// The active segment, the witness, one segment that is read, and one more.
 const OPEN_FILES: usize = 4;
+/// For how many seconds a file whose size cannot be read is tried again.
+const STAT_RETRIES: u32 = 30;
 
 pub struct Directory {
     path: PathBuf,
@@ -81,7 +84,15 @@ impl Disk for Directory {
         for entry in self.path.read_dir()? {
             let Ok(name) = entry?.file_name().into_string() else { continue };
             let stat = || self.descriptor.stat_at(PathFlags::empty(), &name);
-            match stat().or_else(|_| stat()) {
+            let mut found = stat();
+            // The error may pass, and the file is given up otherwise.
+            for _ in 0..STAT_RETRIES {
+                if matches!(found, Err(ErrorCode::Io)) {
+                    std::thread::sleep(Duration::from_secs(1));
+                    found = stat();
+                }
+            }
+            match found {
                 Ok(stat) => all.push((name, stat.size)),
                 Err(ErrorCode::NoEntry) => {}
                 Err(ErrorCode::Io) => {

@@ -92,8 +92,8 @@ impl Outbox {
         };
         let synced_end = witness.map_or(file_end, |witness| witness.end.max(last));
         self.end = self.head.max(synced_end).max(file_end);
-        // A file that is missing, unreadable or cut short gets no more records.
-        self.is_sealed = file_end < self.end;
+        // A file that is missing, unreadable or cut short gets no more records. Without a witness, it may end in a torn one.
+        self.is_sealed = file_end < self.end || witness.is_none();
         if synced_end >= file_end {
             return Ok(());
         }
