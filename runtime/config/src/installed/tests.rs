@@ -31,7 +31,7 @@ fn service(files: &[(&str, &str)]) -> InstalledService {
 #[test]
 fn a_machine_without_a_service_has_the_defaults_of_a_server() {
     let service = service(&[]);
-    let words = ["sampan", "server", "--config=/dev/null"].map(Into::into);
+    let words = ["sampan", "server", "--config=/dev/null"].map(std::ffi::OsString::from);
     let crate::args::Command::Server(args) = crate::args::parse(words.into()).unwrap().command else {
         unreachable!()
     };
