@@ -53,7 +53,7 @@ pub fn named_file(given: &[OsString], subcommand: &str) -> Option<PathBuf> {
         if text == "--config" || text == "-c" {
             return arguments.next().map(PathBuf::from);
         }
-        if let Some(file) = text.strip_prefix("--config=") {
+        if let Some(file) = ["--config=", "-c=", "-c"].iter().find_map(|option| text.strip_prefix(option)) {
             return Some(PathBuf::from(file));
         }
     }

@@ -36,6 +36,8 @@ pub struct Request {
     pub kubeconfig: Result<String, String>,
     /// The node's name, for a data directory that does not record it.
     pub node: String,
+    /// The configuration file and the file of registries, as the installed service names them.
+    pub service_files: Vec<PathBuf>,
     /// A directory for temporary files.
     pub scratch: PathBuf,
     /// The size limit of the content before compression, in bytes.

@@ -56,7 +56,9 @@ pub(crate) fn settings(
         .flag("--private-registry")
         .map_or_else(|| request.data_dir.join("registries.yaml"), PathBuf::from);
     let mut files = Map::new();
-    for path in [config, registries].into_iter().filter(|path| !matches!(path.try_exists(), Ok(false))) {
+    let mut paths = std::collections::BTreeSet::from([config, registries]);
+    paths.extend(request.service_files.iter().cloned());
+    for path in paths.into_iter().filter(|path| !matches!(path.try_exists(), Ok(false))) {
         // The parser's message would quote the file.
         let parsed = read(&path).map_err(|error| error.to_string()).and_then(|bytes| {
             serde_saphyr::from_str::<Value>(

@@ -59,9 +59,17 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
                 NOT_RUNNING | UNHEALTHY => start_record::read(&data_dir).map(|obstacle| obstacle.to_string()),
                 _ => None,
             };
+            let service =
+                InstalledService::with_data_dir(&data_dir).filter(|service| service.is_data_dir_assumed);
+            let doubt = match service.and_then(|service| service.config_error) {
+                Some(error) if code == NOT_RUNNING => {
+                    Some(format!("the service may use another directory: {error}"))
+                }
+                _ => None,
+            };
             let upgrade = directory.last_upgrade().map(|upgrade| upgrade.to_string());
             let restore = auto_restore::last(&data_dir).map(|restore| restore.to_string());
-            [Some(text), obstacle, upgrade, restore]
+            [Some(text), obstacle, doubt, upgrade, restore]
                 .iter()
                 .flatten()
                 .for_each(|line| super::print(&format!("{line}\n")));

@@ -1,7 +1,7 @@
 //! Lets root run a command as the user of a service that runs without root. The files that the command leaves must be
 //! that user's, and root must not follow the links that this user can put into the data directory.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use sampan_upgrade::Directory;
 
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::installed::InstalledService;
+use sampan_process::paths::resolve_links;
 
 /// The directory in the data directory for the copy of a file that only root can read.
 const COPIES: &str = "runtime/input";
@@ -25,7 +26,16 @@ pub(super) struct Input {
 /// Makes root the owner of a data directory, for good. It changes only this thread and those that it starts later, so
 /// it must be called before any runtime is built.
 pub(super) fn become_owner(data_dir: &Path) -> Result<(), CommandError> {
-    let Some((user, group)) = other_owner(data_dir) else { return Ok(()) };
+    become_user(other_owner(data_dir), data_dir)
+}
+
+/// The same for an upgrade, which runs the binaries in its directory: that directory's owner counts too.
+pub(super) fn become_owner_of_upgrades(data_dir: &Path) -> Result<(), CommandError> {
+    become_user(other_owner(data_dir).or_else(|| owner_of_upgrades(data_dir)), data_dir)
+}
+
+fn become_user(owner: Option<(Uid, Gid)>, data_dir: &Path) -> Result<(), CommandError> {
+    let Some((user, group)) = owner else { return Ok(()) };
     sampan_base::system::become_user(user, group)
         .with_context(|| format!("failed to become the owner of {}", data_dir.display()))
 }
@@ -35,6 +45,10 @@ pub(super) fn become_owner_with(data_dir: &Path, path: &Path) -> Result<Input, C
     let in_place = Input { path: path.to_owned(), copies: None };
     if other_owner(data_dir).is_none() {
         return Ok(in_place);
+    }
+    // The owner may have put a link there, which root must not follow.
+    if leads_through(path, data_dir) {
+        return become_owner(data_dir).map(|()| in_place);
     }
     // The command reports a missing file in its own words.
     let opened = File::open(path);
@@ -58,29 +72,36 @@ pub(super) fn become_owner_with(data_dir: &Path, path: &Path) -> Result<Input, C
 }
 
 /// The user and the group of the service, if this process is root's and the service is not.
-fn other_owner(data_dir: &Path) -> Option<(Uid, Gid)> {
+pub(crate) fn other_owner(data_dir: &Path) -> Option<(Uid, Gid)> {
+    match InstalledService::with_data_dir(data_dir) {
+        Some(service) if service.definition.is_some() && service.user.is_none() => None,
+        Some(service) if service.definition.is_some() => first_other_owner([data_dir.metadata()]),
+        // Root may run a server in a user's directory, so only what a server has created there tells.
+        _ => first_other_owner([data_dir.join("tls").symlink_metadata()]),
+    }
+}
+
+fn owner_of_upgrades(data_dir: &Path) -> Option<(Uid, Gid)> {
+    let inner = data_dir.join(Directory::NAME);
+    // The outer directory's owner controls the inner one.
+    first_other_owner([inner.parent()?.symlink_metadata(), inner.symlink_metadata()])
+}
+
+/// The owner of the first of these files that is not root's, if this process is.
+fn first_other_owner(files: impl IntoIterator<Item = io::Result<Metadata>>) -> Option<(Uid, Gid)> {
     if !rustix::process::geteuid().is_root() {
         return None;
     }
-    let inner = data_dir.join(Directory::NAME);
-    let outer = inner.parent()?;
-    // Root may run a service in a user's directory, so that alone shows nothing once the service has run.
-    let is_run_by_its_owner = match InstalledService::with_data_dir(data_dir) {
-        Some(service) if service.definition.is_some() => service.user.is_some(),
-        _ => {
-            let has_roots_images =
-                data_dir.join("images").symlink_metadata().is_ok_and(|images| images.uid() == 0);
-            outer.symlink_metadata().is_err() && !has_roots_images
-        }
-    };
-    let mut directories = Vec::new();
-    if is_run_by_its_owner {
-        directories.push(data_dir.metadata());
-    }
-    // The service has created these directories. The outer one's owner controls the inner one.
-    directories.extend([outer.symlink_metadata(), inner.symlink_metadata()]);
-    let owned = directories.into_iter().flatten().find(|directory| directory.uid() != 0)?;
+    let owned = files.into_iter().flatten().find(|file| file.uid() != 0)?;
     Some((Uid::from_raw(owned.uid()), Gid::from_raw(owned.gid())))
+}
+
+/// Whether a path, or a link on its way, is in a directory.
+fn leads_through(path: &Path, directory: &Path) -> bool {
+    let (Ok(path), Ok(directory)) = (std::path::absolute(path), directory.canonicalize()) else {
+        return true;
+    };
+    resolve_links(Path::new("/"), &path).iter().any(|place| place.starts_with(&directory))
 }
 
 fn copy(file: &mut File, path: &Path) -> io::Result<Input> {

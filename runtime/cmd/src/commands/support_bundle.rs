@@ -10,6 +10,7 @@ use sampan_util::file::{AtomicFile, Durability, Mode};
 
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::SupportBundleArgs;
+use sampan_config::installed::InstalledService;
 use sampan_dev::selected_dir;
 use sampan_roles::server::store;
 
@@ -37,7 +38,13 @@ pub(super) fn run(args: SupportBundleArgs) -> Result<ExitCode, CommandError> {
     let partial = AtomicFile::create_in(&scratch, &output, Mode::PRIVATE).with_context(failed)?;
     let joined = sampan_join::joined(&data_dir.join("tls")).ok().flatten();
     let host = || rustix::system::uname().nodename().to_string_lossy().to_lowercase();
+    let mut service_files = Vec::new();
+    if let Some(service) = InstalledService::with_data_dir(&data_dir) {
+        service_files.extend(service.path("private-registry"));
+        service_files.push(service.config_file);
+    }
     let request = Request {
+        service_files,
         store: store::config(&data_dir),
         kubeconfig: sampan_dev::clusters::target::stored_kubeconfig(&data_dir)
             .map_err(|error| sampan_util::error::chain(&error)),

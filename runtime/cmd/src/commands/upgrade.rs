@@ -13,7 +13,7 @@ use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::ArtifactError;
 use sampan_wasm::engine::Engines;
 
-use super::owner::become_owner;
+use super::owner::become_owner_of_upgrades;
 use super::print;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::{self, Command, UpgradeArgs, UpgradeCommand, UpgradeTrialArgs};
@@ -79,7 +79,7 @@ fn upgrade(args: &UpgradeArgs, binary: &str, directory: &Directory) -> Result<Ex
     if !args.dry_run {
         sampan_dev::clusters::target::announce(directory.data_dir());
     }
-    become_owner(directory.data_dir())?;
+    become_owner_of_upgrades(directory.data_dir())?;
     let upgraded = sampan_base::runtime::current_thread()?.block_on(async {
         let signature = match local {
             Some(text) => text,

@@ -64,9 +64,11 @@ pub struct InstalledService {
     pub user: Option<String>,
     /// Its data directory, which may be missing.
     pub data_dir: PathBuf,
+    /// Whether that is only the default, because what may name another one cannot be read.
+    pub is_data_dir_assumed: bool,
     /// Its configuration file, which may be missing.
     pub config_file: PathBuf,
-    /// Why that file cannot be used although it exists. The other settings may then be wrong.
+    /// Why that file cannot be used. The other settings may then be wrong.
     pub config_error: Option<String>,
     /// Its arguments after `server` or `agent`.
     options: Vec<String>,
@@ -116,7 +118,7 @@ impl InstalledService {
         let named_file = option_value(options, "config", Some('c'));
         let named_file = named_file.or_else(|| definition.variable("SAMPAN_CONFIG_FILE"));
         let config_file = working_directory.join(named_file.unwrap_or(CONFIG_FILE));
-        let (configured, config_error) = match read_config(files, &config_file) {
+        let (configured, config_error) = match read_config(files, &config_file, named_file.is_some()) {
             Ok(configured) => (configured, None),
             Err(why) => (Value::Null, Some(format!("{}: {why}", config_file.display()))),
         };
@@ -127,6 +129,7 @@ impl InstalledService {
             role,
             user: definition.user.clone().filter(|user| !["", "root", "0"].contains(&user.as_str())),
             data_dir: PathBuf::from(DATA_DIR),
+            is_data_dir_assumed: false,
             config_file,
             config_error,
             options: options.to_vec(),
@@ -139,6 +142,8 @@ impl InstalledService {
             service.data_dir = service.working_directory.join(path);
         } else if let Some(path) = definition.guess_data_dir(files, &service.storage_dir()) {
             service.data_dir = path;
+        } else {
+            service.is_data_dir_assumed = definition.has_hidden_variables || service.config_error.is_some();
         }
         service
     }
@@ -196,11 +201,11 @@ pub fn user_ids(root: &Path, name: &str) -> Option<(u32, u32)> {
     Some((fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?))
 }
 
-/// A missing file has no options.
-fn read_config(files: &Files<'_>, path: &Path) -> Result<Value, String> {
+/// A missing file has no options, unless the service names it: then it does not start.
+fn read_config(files: &Files<'_>, path: &Path, is_named: bool) -> Result<Value, String> {
     match files.read(path) {
         Ok(text) => config_file::parse(&text),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Value::Null),
+        Err(error) if error.kind() == ErrorKind::NotFound && !is_named => Ok(Value::Null),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -151,7 +151,8 @@ impl Discovery {
             }
         }
         let mut server_kubeconfig = None;
-        if service.definition.is_some() && matches!(service.data_dir.try_exists(), Ok(false)) {
+        let is_known = service.definition.is_some() && !service.is_data_dir_assumed;
+        if is_known && matches!(service.data_dir.try_exists(), Ok(false)) {
             // Its disk may be missing, and no other cluster may take its place meanwhile.
             locals.push(Local {
                 data_dir: service.data_dir,

@@ -25,6 +25,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The variable with the seconds after which a service that lacks a mount ends. systemd tries a failed mount again only
 /// when it starts a unit that wants it, so such a unit sets this.
 pub const RETRY_VARIABLE: &str = "SAMPAN_MOUNT_RETRY_SECONDS";
+const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 /// The records of root, and those that `sampan install` writes for another user.
 const RECORDS: &str = "/etc/sampan/mounts";
 /// These mounts are never late, and what is on them is not meant to last.
@@ -163,6 +164,8 @@ fn observe(data_dir: &Path, storage_dir: &Path) -> MountState {
         entry.point = resolve_links(root, &entry.point).pop().unwrap_or_default();
     }
     let directories = [data_dir, storage_dir].into_iter().filter_map(|path| std::path::absolute(path).ok());
+    let paths: Vec<PathBuf> = directories.flat_map(|path| resolve_links(root, &path)).collect();
+    fstab_entries.extend(mount_units(&paths));
     let recorded = records(data_dir).find_map(|file| {
         let point = PathBuf::from(bounded::read_small_string(&file).ok()?.strip_suffix('\n')?);
         Some((file, point))
@@ -171,14 +174,25 @@ fn observe(data_dir: &Path, storage_dir: &Path) -> MountState {
         .into_iter()
         .filter(|(_, has_data)| *has_data)
         .filter_map(|(path, _)| resolve_links(root, &std::path::absolute(path).ok()?).pop());
-    MountState {
-        occupied: occupied.collect(),
-        paths: directories.flat_map(|path| resolve_links(root, &path)).collect(),
-        fstab_entries,
-        mounted,
-        recorded,
-        has_state,
+    MountState { occupied: occupied.collect(), paths, fstab_entries, mounted, recorded, has_state }
+}
+
+/// The mounts above these paths that have units of their own. They count only for a service whose unit wants them.
+fn mount_units(paths: &[PathBuf]) -> Vec<table::FstabEntry> {
+    let mut entries = Vec::new();
+    if std::env::var_os(RETRY_VARIABLE).is_none() {
+        return entries;
     }
+    for point in paths.iter().flat_map(|path| path.ancestors()).filter(|point| point.parent().is_some()) {
+        let mut files =
+            UNIT_DIRECTORIES.iter().map(|directory| Path::new(directory).join(table::unit_name(point)));
+        // The first one counts, and a masked unit is a link to a device.
+        let unit = files.find(|file| file.exists()).filter(|file| file.is_file());
+        if unit.is_some() {
+            entries.push(table::FstabEntry { point: point.to_owned(), is_manual: false, unit });
+        }
+    }
+    entries
 }
 
 fn has_state(data_dir: &Path) -> bool {
@@ -196,10 +210,14 @@ fn missing(observed: &MountState, data_dir: &Path) -> Option<String> {
     let mut fstab_entries =
         observed.fstab_entries.iter().filter(|entry| !(entry.is_manual && observed.has_state));
     if let Some(entry) = fstab_entries.find(|entry| is_missing(&entry.point)) {
+        let (file, cure) = match &entry.unit {
+            Some(unit) => (unit.as_path(), "mask that unit"),
+            None => (Path::new("/etc/fstab"), "remove its line"),
+        };
         return Some(format!(
-            "waiting for {} to be mounted: /etc/fstab names it, and sampan keeps data there; to start without that disk, \
-             remove its line",
-            entry.point.display()
+            "waiting for {} to be mounted: {} names it, and sampan keeps data there; to start without that disk, {cure}",
+            entry.point.display(),
+            file.display()
         ));
     }
     // With a state, the data has been moved on purpose.

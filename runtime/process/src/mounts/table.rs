@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// An entry of `/etc/fstab`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,6 +10,22 @@ pub(super) struct FstabEntry {
     pub(super) point: PathBuf,
     /// Whether it is mounted only by hand (`noauto`).
     pub(super) is_manual: bool,
+    /// The unit of systemd that stands in for the line, if there is none.
+    pub(super) unit: Option<PathBuf>,
+}
+
+/// The name of systemd's unit for a mount point, as `systemd-escape --path` makes it.
+pub(super) fn unit_name(point: &Path) -> String {
+    let mut name = String::new();
+    for byte in point.strip_prefix("/").unwrap_or(point).as_os_str().as_encoded_bytes() {
+        match byte {
+            b'/' => name.push('-'),
+            b'.' if !name.is_empty() => name.push('.'),
+            b'_' | b':' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => name.push(char::from(*byte)),
+            _ => name += &format!("\\x{byte:02x}"),
+        }
+    }
+    name + ".mount"
 }
 
 /// The entries of an fstab, except for the root and swap.
@@ -21,6 +37,7 @@ pub(super) fn fstab_entries(fstab: &str) -> Vec<FstabEntry> {
             Some(unescape(fields.next()?)).filter(|point| point.is_absolute() && point.parent().is_some())?;
         let options: Vec<&str> = fields.nth(1).unwrap_or_default().split(',').collect();
         Some(FstabEntry {
+            unit: None,
             point,
             is_manual: options.contains(&"noauto") && !options.contains(&"x-systemd.automount"),
         })
@@ -55,10 +72,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_mount_points_unit_has_its_escaped_name() {
+        assert_eq!(unit_name(Path::new("/mnt/my-disk.1")), r"mnt-my\x2ddisk.1.mount");
+    }
+
+    #[test]
     fn fstab_names_the_mounts_that_may_come() {
         let fstab = "# /dev/sdb /old ext4 defaults\nUUID=1 / ext4 defaults 0 1\n/swap none swap sw\n\n\
                      LABEL=a\t/srv/my\\040disk ext4 nofail 0 2\nb /auto ext4 noauto,x-systemd.automount\nc /hand vfat noauto";
-        let entry = |point: &str, is_manual| FstabEntry { point: point.into(), is_manual };
+        let entry = |point: &str, is_manual| FstabEntry { point: point.into(), is_manual, unit: None };
         assert_eq!(
             fstab_entries(fstab),
             [entry("/srv/my disk", false), entry("/auto", false), entry("/hand", true)]

@@ -15,6 +15,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::time::Instant;
 
 use sampan_util::file::{AtomicFile, Durability, Mode};
 
@@ -25,9 +26,9 @@ use self::plan::Step;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::print_notice;
 use sampan_config::args::{self, InstallArgs, ServiceRole, UninstallArgs};
-use sampan_config::installed::{DATA_DIR, Init, InstalledService, VARIABLES, assignment};
+use sampan_config::installed::{DATA_DIR, Init, InstalledService, VARIABLES, assignment, option_value};
 use sampan_config::settings::{AgentSettings, Settings};
-use sampan_process::{mounts, paths, start_record};
+use sampan_process::{mounts, paths};
 
 pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     sampan_base::system::require_linux("'sampan install'")?;
@@ -57,13 +58,18 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     options.arguments.retain(|argument| restored.iter().all(|kept| kept.argument != *argument));
     options.kept_lines = installed.kept_lines(args.role, &restored, &options.variables);
     let service = machine.planned_service(&options, &units::variables(&options));
+    refuse_move(&machine, &service, &args.options)?;
     follow(&machine, &service, &mut options)?;
     let program = machine.own_program()?;
+    let mut started = Instant::now();
     for step in plan::install(machine.init, program.as_deref(), &options, !args.no_start) {
+        if matches!(step, Step::Run(_)) {
+            started = Instant::now();
+        }
         if let Err(error) = machine.apply(&step) {
             if matches!(step, Step::Run(_)) {
                 // The init system knows only that the start has failed.
-                outcome::check_start(&service.data_dir)?;
+                outcome::check_start(&service.data_dir, started)?;
             }
             return Err(error);
         }
@@ -71,9 +77,34 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     super::print(&installed.removed(&Installed(units::variables(&options))));
     super::print(&match args.no_start {
         true => outcome::disabled(&machine),
-        false => outcome::enabled(&machine, &machine.service())?,
+        false => outcome::enabled(&machine, &machine.service(), started)?,
     });
     Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses to begin a new cluster in place of the installed one, unless the command names the data directory.
+fn refuse_move(
+    machine: &Machine,
+    planned: &InstalledService,
+    given: &[OsString],
+) -> Result<(), CommandError> {
+    let has_state = |data_dir: &Path| machine.has(data_dir.join("tls"));
+    let current = machine.service();
+    let given: Vec<String> = given.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let is_named =
+        option_value(&given, "data-dir", Some('d')).is_some() || planned.data_dir != Path::new(DATA_DIR);
+    if is_named
+        || current.definition.is_none()
+        || !has_state(&current.data_dir)
+        || has_state(&planned.data_dir)
+    {
+        return Ok(());
+    }
+    Err(CommandError::new(format!(
+        "the installed service has its data in {}, and this one would begin anew in {}; choose one with --data-dir",
+        current.data_dir.display(),
+        planned.data_dir.display()
+    )))
 }
 
 /// Adapts the options to the directories and settings that the service will really have.
@@ -91,6 +122,8 @@ fn follow(
             service.config_file.display()
         ));
     }
+    // Other programs may share a directory that only the configuration file names.
+    options.keeps_data_dir_mode = options.data_dir != service.data_dir && machine.has(&service.data_dir);
     options.follow(service);
     options.validate()?;
     let mut directories = vec![service.data_dir.clone()];
@@ -109,8 +142,6 @@ fn follow(
         }
         // A service of another user cannot record this itself.
         mounts::record_mount(&service.data_dir);
-        // An earlier failure must not be taken for that of the coming start.
-        start_record::clear(&service.data_dir);
     }
     Ok(())
 }
@@ -133,8 +164,9 @@ pub(super) fn uninstall(args: UninstallArgs) -> Result<ExitCode, CommandError> {
         return Ok(ExitCode::SUCCESS);
     }
     // If the configuration file has named another data directory since, the one that `install` created is still empty.
-    let created = variables.lines().filter_map(assignment).find(|(name, _)| *name == "SAMPAN_DATA_DIR");
-    drop(std::fs::remove_dir(machine.path(Path::new(created.map_or(DATA_DIR, |(_, path)| path)))));
+    let mut assignments = variables.lines().filter_map(assignment);
+    let created = assignments.find(|(name, _)| *name == "SAMPAN_DATA_DIR").map_or(DATA_DIR, |(_, path)| path);
+    drop(std::fs::remove_dir(machine.path(Path::new(created))));
     super::print(&before.purged(&machine));
     Ok(ExitCode::SUCCESS)
 }
@@ -305,8 +337,12 @@ impl Machine {
             Init::Systemd => self.run(&["systemctl", "stop", "sampan"]),
             Init::OpenRc => self.run(&["rc-service", "sampan", "stop"]),
         };
-        // The init system refuses to stop a service that it does not know.
-        if self.service().definition.is_none() {
+        let is_running = match self.init {
+            Init::Systemd => self.run(&["systemctl", "is-active", "--quiet", "sampan"]),
+            Init::OpenRc => self.run(&["rc-service", "sampan", "status"]),
+        };
+        // The init system refuses to stop a service that it does not know, or whose definition is invalid.
+        if is_running.is_err() {
             return Ok(());
         }
         stopped.with_context(|| "the service did not stop, so nothing was removed".to_owned())

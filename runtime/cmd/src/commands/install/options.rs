@@ -36,6 +36,8 @@ pub(super) struct ServiceOptions {
     pub(super) kept_lines: Vec<String>,
     /// The data directory: that of the options, and after [`Self::follow`] the one that the service uses.
     pub(super) data_dir: PathBuf,
+    /// Whether the data directory exists, and keeps its permissions.
+    pub(super) keeps_data_dir_mode: bool,
     /// A directory of claims elsewhere that is missing, and that the service's user may be unable to create.
     pub(super) new_storage_dir: Option<PathBuf>,
     /// The directories whose file systems must be mounted before the service starts.
@@ -96,6 +98,7 @@ pub(super) fn read(
         mounts: Vec::new(),
         new_storage_dir: None,
         data_dir: PathBuf::from(DATA_DIR),
+        keeps_data_dir_mode: false,
         stop_timeout: AFTER_PODS,
     };
     for argument in command.get_arguments() {

@@ -59,7 +59,11 @@ pub(super) fn disabled(machine: &Machine) -> String {
 }
 
 /// The message for a service that was enabled and, if the init system runs, started. Fails if that start does.
-pub(super) fn enabled(machine: &Machine, service: &InstalledService) -> Result<String, CommandError> {
+pub(super) fn enabled(
+    machine: &Machine,
+    service: &InstalledService,
+    started: Instant,
+) -> Result<String, CommandError> {
     if !machine.is_this() {
         return Ok(format!(
             "sampan is installed in {}, and starts with that machine.\n",
@@ -72,30 +76,30 @@ pub(super) fn enabled(machine: &Machine, service: &InstalledService) -> Result<S
         );
     }
     let Advice { state, log, .. } = advice(machine.init);
-    let mut text = watch_start(machine.init, &service.data_dir)? + "\n\n";
+    let mut text = watch_start(machine.init, &service.data_dir, started)? + "\n\n";
     if service.role == Some(ServiceRole::Server) {
         text += &format!("  export KUBECONFIG={}\n", shell::path(&service.kubeconfig()));
     }
     Ok(text + &format!("  {state}\n  {log}\n"))
 }
 
-/// Fails with the error of the service's start, if it has ended with one.
-pub(super) fn check_start(data_dir: &Path) -> Result<(), CommandError> {
+/// Fails with the error of the service's start, if it has ended with one since it was `started`.
+pub(super) fn check_start(data_dir: &Path, started: Instant) -> Result<(), CommandError> {
     match start_record::read(data_dir) {
-        Some(Obstacle::Failed { error, .. }) => {
+        Some(Obstacle::Failed { error, age }) if age <= started.elapsed() => {
             Err(CommandError::caused("sampan is installed, but fails to start", error))
         }
-        Some(Obstacle::Waiting(_)) | None => Ok(()),
+        _ => Ok(()),
     }
 }
 
 /// Waits until the service is ready, waits for something else, or fails; says which.
-fn watch_start(init: Init, data_dir: &Path) -> Result<String, CommandError> {
+fn watch_start(init: Init, data_dir: &Path, started: Instant) -> Result<String, CommandError> {
     let runtime = sampan_base::runtime::current_thread()?;
     let directory = Directory::new(data_dir);
     let deadline = Instant::now() + START_TIMEOUT;
     while Instant::now() < deadline {
-        check_start(data_dir)?;
+        check_start(data_dir, started)?;
         if let Some(Obstacle::Waiting(what)) = start_record::read(data_dir) {
             return Ok(format!(
                 "sampan has started, and starts with the machine. It is not ready yet: {what}"

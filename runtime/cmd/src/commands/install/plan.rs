@@ -52,8 +52,10 @@ pub(super) fn install(
     options: &ServiceOptions,
     start: bool,
 ) -> Vec<Step> {
-    let mut steps =
-        vec![Step::Directory(CONFIGURATION.into(), 0o755), Step::Directory(options.data_dir.clone(), 0o700)];
+    let mut steps = vec![Step::Directory(CONFIGURATION.into(), 0o755)];
+    if !options.keeps_data_dir_mode {
+        steps.push(Step::Directory(options.data_dir.clone(), 0o700));
+    }
     steps.extend(options.user.clone().map(|user| Step::Chown(options.data_dir.clone(), user)));
     if let (Some(user), Some(storage_dir)) = (&options.user, &options.new_storage_dir) {
         steps.push(Step::Directory(storage_dir.clone(), 0o700));

@@ -2,6 +2,7 @@
 //! Linux pods, CNI files, mounts, secrets in memory, and the changes to the network and to kernel settings.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -37,7 +38,7 @@ pub(super) fn check(machine: &Machine, service: &InstalledService) -> Result<(),
             held.join(name).display()
         )));
     }
-    let of_pods = if machine.is_this() { mounts_below(&pods(data_dir)) } else { Vec::new() };
+    let of_pods = if machine.is_this() { mounts_of_pods(data_dir) } else { Vec::new() };
     match mounts_below(&held).into_iter().find(|mount| !of_pods.contains(mount)) {
         Some(mount) => Err(CommandError::new(format!(
             "{} is mounted, and its files would be deleted as well: unmount it, or uninstall without --purge",
@@ -67,9 +68,9 @@ pub(super) fn clean_up(machine: &Machine, data_dir: &Path) -> Result<(), Command
         return Ok(());
     }
     sampan_process::start_record::clear(data_dir);
-    unmount_below(&pods(data_dir))?;
+    unmount_all(mounts_of_pods(data_dir))?;
     for directory in memory_directories(&data_dir.join("kubelet")) {
-        unmount_below(&directory)?;
+        unmount_all(mounts_below(&directory))?;
         remove_tree(&directory).with_context(|| format!("{} cannot be removed", directory.display()))?;
     }
     // These end with the next boot anyway, so a failure does not keep the data.
@@ -84,8 +85,14 @@ pub(super) fn clean_up(machine: &Machine, data_dir: &Path) -> Result<(), Command
 }
 
 /// The directory with the pods' volumes.
-fn pods(data_dir: &Path) -> PathBuf {
-    data_dir.join("kubelet/pods")
+/// Only a service of root mounts volumes. Another user's link must not lead to the machine's own mounts.
+fn mounts_of_pods(data_dir: &Path) -> Vec<PathBuf> {
+    let is_roots = |name: &str| data_dir.join(name).symlink_metadata().is_ok_and(|file| file.uid() == 0);
+    if is_roots("kubelet") && is_roots("kubelet/pods") {
+        mounts_below(&data_dir.join("kubelet/pods"))
+    } else {
+        Vec::new()
+    }
 }
 
 /// Removes the socket unless another kubelet listens on it, and then its directories if they are empty.
@@ -98,9 +105,9 @@ fn remove_device_plugin_socket(directory: &Path) {
     }
 }
 
-fn unmount_below(directory: &Path) -> Result<(), CommandError> {
+fn unmount_all(mounts: Vec<PathBuf>) -> Result<(), CommandError> {
     // Later mounts may be inside earlier ones.
-    for mount in mounts_below(directory).into_iter().rev() {
+    for mount in mounts.into_iter().rev() {
         unmount(&mount).with_context(|| format!("failed to unmount {}", mount.display()))?;
     }
     Ok(())
