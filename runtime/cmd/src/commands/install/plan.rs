@@ -122,6 +122,7 @@ mod tests {
 
     fn options() -> ServiceOptions {
         ServiceOptions {
+            keeps_data_dir_mode: false,
             arguments: vec!["server".into()],
             variables: Vec::new(),
             kept_lines: Vec::new(),

@@ -188,6 +188,7 @@ mod tests {
 
     fn options() -> ServiceOptions {
         ServiceOptions {
+            keeps_data_dir_mode: false,
             arguments: ["server", "--node-label=a=b c", "--audit-log-path=/$HOME/100%\\\""]
                 .map(String::from)
                 .into(),
