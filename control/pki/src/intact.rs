@@ -9,12 +9,20 @@ use x509_parser::error::X509Error;
 
 use crate::authority::{self, OWN_PREFIX};
 
-/// Whether a text has only what PEM allows around and between its markers.
-fn is_well_formed(pem: &str) -> bool {
-    let is_text = pem.bytes().all(|byte| byte.is_ascii_graphic() || b" \t\r\n".contains(&byte));
-    let is_whole =
-        |line: &str| !line.contains("-----") || line.starts_with("-----") && line.ends_with("-----");
-    is_text && pem.lines().map(str::trim).all(is_whole)
+/// Whether a text's markers, and the lines between them, are as PEM has them. A user's file may have any text around them.
+fn is_well_formed(text: &str) -> bool {
+    let mut is_inside = false;
+    for line in text.trim_start_matches('\u{feff}').lines().map(|line| line.trim_matches([' ', '\t'])) {
+        let is_marker = line.contains("-----");
+        let is_plain = line.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
+        if is_marker && !(line.starts_with("-----") && line.ends_with("-----"))
+            || (is_marker || is_inside) && !is_plain
+        {
+            return false;
+        }
+        is_inside ^= is_marker;
+    }
+    pem::parse_many(text).is_ok()
 }
 
 /// Whether this is a private key (PEM). It has its public key too, and the parser checks that they match.
@@ -98,6 +106,8 @@ mod tests {
         let authority = Authority::create("sampan-client-ca", now).unwrap();
         let subject = Subject::Client { user: "ann", groups: &["ops"], issued: now };
         let identity = authority.issue(&subject, now, SignedDuration::from_hours(1)).unwrap();
+        let commented = format!("subject=CN=Müller\n{}", authority.certificate_pem()).replace('\n', "\r\n");
+        assert!(is_intact_authority(&commented));
         assert_no_wrong_bit_passes(&identity.key_pem, is_intact_key);
         assert_no_wrong_bit_passes(&identity.certificate_pem, |pem| {
             is_signed_by(pem, authority.certificate_pem())

@@ -390,6 +390,13 @@ impl RaftStore {
         self.core.machine.checkpoint().await
     }
 
+    /// Begins a checkpoint if the tables are empty. Until they have an entry, a log that is lost whole passes for a new one.
+    pub fn begin_first_checkpoint(&self) {
+        if self.core.machine.checkpointed().applied.index == 0 {
+            self.core.machine.begin_checkpoint();
+        }
+    }
+
     /// Adds a key to this member's key file, which it seals new values with from now on; returns
     /// its number.
     pub async fn rotate_key(&self) -> Result<u32, StorageError> {

@@ -126,6 +126,8 @@ mod tests {
         store(&tls, "former-host").unwrap();
         assert_eq!((chosen(None), chosen(Some("given"))), ("former-host".to_owned(), "given".to_owned()));
         std::fs::write(tls.join(FILE), "former").unwrap();
+        assert_eq!(chosen(None), "former-host");
+        std::fs::remove_file(kept::copy_of(&tls.join(FILE))).unwrap();
         assert_eq!(chosen(None), host);
     }
 }

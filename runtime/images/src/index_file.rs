@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::error::LibraryError;
-use super::index::{Index, VERSION};
+use super::index::{Index, Origin, VERSION};
 use crate::durable;
 
 /// The largest index, in bytes: enough for tens of thousands of images.
@@ -34,6 +34,8 @@ struct Versioned {
 pub(super) struct IndexFile<T> {
     path: PathBuf,
     copy: PathBuf,
+    /// It exists from the loss of both files until an image is imported.
+    lost: PathBuf,
     lock: PathBuf,
     read: Mutex<Option<(Stamp, Arc<Index<T>>)>>,
 }
@@ -46,6 +48,7 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
     pub(super) fn new(directory: &Path) -> Self {
         Self {
             path: directory.join("index.json"),
+            lost: directory.join("index.lost"),
             copy: directory.join("index.copy.json"),
             lock: directory.join("lock"),
             read: Mutex::default(),
@@ -86,7 +89,20 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
     pub(super) fn write(&self, index: &Index<T>) -> Result<(), LibraryError> {
         let bytes = serde_json::to_vec_pretty(index)
             .map_err(|error| LibraryError::io("writing", &self.path)(error.into()))?;
-        self.write_both(&kept::with_checksum(&bytes))
+        self.write_both(&kept::with_checksum(&bytes))?;
+        if index.images.iter().any(|image| image.origin == Origin::Imported) {
+            drop(fs::remove_file(&self.lost));
+        }
+        Ok(())
+    }
+
+    fn report_loss(&self) {
+        if self.lost.exists() {
+            kept::lost_as(
+                &self.lost,
+                kept::describe_loss(&self.path, "neither it nor its copy could be used"),
+            );
+        }
     }
 
     fn write_both(&self, bytes: &[u8]) -> Result<(), LibraryError> {
@@ -98,6 +114,7 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
     /// Makes the index and its copy the same. If neither is intact, the index becomes empty. `tmp` is as for
     /// [`Self::lock`].
     pub(super) fn repair(&self, tmp: &Path) -> Result<(), LibraryError> {
+        self.report_loss();
         let bytes = read_if_present(&self.path)?;
         let has_checksum = bytes.as_deref().is_none_or(kept::has_checksum);
         if has_checksum && bytes == read_if_present(&self.copy)? && self.read().is_ok() {
@@ -120,10 +137,9 @@ impl<T: Serialize + DeserializeOwned> IndexFile<T> {
                 self.write_both(&bytes)
             }
             None => {
-                self.write(&Index::default())?;
-                // The finding stands until the next image is stored.
-                kept::lost(&self.path, "neither it nor its copy can be used");
-                Ok(())
+                File::create(&self.lost).map_err(LibraryError::io("creating", &self.lost))?;
+                self.report_loss();
+                self.write(&Index::default())
             }
         }
     }

@@ -38,6 +38,8 @@ async fn an_agent_joins_and_is_known_by_its_key() {
         names.push(path.file_name().unwrap().to_string_lossy().into_owned());
     }
     names.sort();
+    let copies: Vec<_> = names.extract_if(.., |name| name.ends_with(".copy")).collect();
+    assert_eq!(copies, ["cluster.json.copy", "machine.key.copy"]);
     assert_eq!(names, ["client-ca.crt", "cluster.json", "machine-node.crt", KEY_FILE, "server-ca.crt"]);
     assert!(!machine.joining_dir().exists());
     let again = joined(&machine.wanted.dir).unwrap().unwrap();
@@ -266,6 +268,10 @@ async fn a_lost_certificate_is_renewed_and_a_lost_key_is_named() {
     sampan_join::renew(&mut found, &[cluster.url()], &[]).await.unwrap();
     assert!(joined(dir).unwrap().unwrap().is_complete());
     std::fs::remove_file(dir.join(KEY_FILE)).unwrap();
+    assert_eq!(joined(dir).unwrap().unwrap().key.id(), found.key.id(), "its copy is used");
+    for copy in ["machine.key.copy", "cluster.json.copy"] {
+        std::fs::remove_file(dir.join(copy)).unwrap();
+    }
     let error = joined(dir).unwrap_err().to_string();
     assert!(error.ends_with("machine.key: is missing"), "{error}");
     std::fs::write(dir.join("cluster.json"), "rubbish").unwrap();

@@ -62,6 +62,14 @@ fn a_damaged_authority_is_set_aside_and_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let first = Pki::load_or_create(dir.path(), names()).unwrap();
     std::fs::write(dir.path().join("server-ca.key"), "rubbish").unwrap();
+    assert_eq!(
+        Pki::load_or_create(dir.path(), names()).unwrap().ca_pem(),
+        first.ca_pem(),
+        "its copy is used"
+    );
+    for name in ["server-ca.key", "server-ca.key.copy"] {
+        std::fs::write(dir.path().join(name), "rubbish").unwrap();
+    }
     let second = Pki::load_or_create(dir.path(), names()).unwrap();
     assert_ne!(second.ca_pem(), first.ca_pem());
     assert_eq!(second.admin(), first.admin());

@@ -117,7 +117,8 @@ async fn lost_writes_are_refused_or_reported_until_their_note_is_removed() {
     }
     let note = everything(dir.path()).into_keys().find(|name| name.ends_with("lost-writes.txt")).unwrap();
     let note = dir.path().join(note);
-    assert!(std::fs::read_to_string(&note).unwrap().contains("/k/9"));
+    let text = std::fs::read_to_string(&note).unwrap();
+    assert!(text.contains("written /k/9") && text.contains("1 of these entries cannot be read"), "{text}");
     std::fs::remove_file(note).unwrap();
     drop(open(&config).await);
     assert!(findings(dir.path(), Outcome::Lost).is_empty());

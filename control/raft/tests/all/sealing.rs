@@ -116,6 +116,9 @@ async fn missing_foreign_and_public_key_files_are_refused() {
     let keys = std::fs::read(&config.keys).unwrap();
     let before = everything(&config.dir);
 
+    let copy = sampan_util::kept::copy_of(&config.keys);
+    assert_eq!(std::fs::read(&copy).unwrap(), keys);
+    std::fs::remove_file(copy).unwrap();
     std::fs::remove_file(&config.keys).unwrap();
     let error = refusal(&config).await;
     assert!(matches!(&error, OpenError::Keys { fault: KeyFileFault::Missing, .. }), "{error:?}");

@@ -44,7 +44,7 @@ impl LastGood {
         }
         self.changed = Some(write(shared)?);
         self.written = Some(SystemTime::now());
-        shared.checkpoint_for_snapshot();
+        shared.begin_checkpoint();
         Ok(())
     }
 

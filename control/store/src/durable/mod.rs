@@ -369,6 +369,11 @@ impl Machine {
         self.shared.wait_until(|shared| !shared.is_crowded()).await
     }
 
+    /// Begins a checkpoint in the background, unless the device cannot take one.
+    pub fn begin_checkpoint(&self) {
+        self.shared.begin_checkpoint();
+    }
+
     /// Brings everything applied so far into the tables.
     pub async fn checkpoint(&self) -> Result<(), StorageError> {
         self.shared.check()?;
@@ -503,7 +508,8 @@ impl Machine {
     /// Writes the whole state at one revision, see [`crate::Storage::snapshot`].
     pub async fn snapshot(&self, to: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<Revision, StorageError> {
         self.check_open()?;
-        self.shared.checkpoint_for_snapshot();
+        // If the log is lost, the tables are then no older than the snapshot.
+        self.begin_checkpoint();
         let core = Arc::clone(&self.shared.core);
         if self.shared.config.background == Background::Inline {
             let mut pieces = Vec::new();

@@ -280,8 +280,8 @@ impl Shared {
         self.send_job(Job::Checkpoint);
     }
 
-    /// Begins a checkpoint because a snapshot is taken: if the log is lost, the tables are then no older than the snapshot.
-    pub(super) fn checkpoint_for_snapshot(&self) {
+    /// See [`super::Machine::begin_checkpoint`].
+    pub(super) fn begin_checkpoint(&self) {
         if self.config.background == Background::Threads && !self.is_read_only() && !self.is_full() {
             let _writer = self.writer.lock();
             self.freeze();

@@ -1,14 +1,14 @@
 //! The file `end`, which says how far the log is known to be durable. Zeros at the end of a segment, or a missing last
 //! segment, look like a log that ends earlier; only a record in another place can tell.
 //!
-//! It is overwritten after each write of the log, and never synced: the kernel writes it back twice a minute at most. So it
+//! It is created durably, and then overwritten after each write of the log without a sync: the kernel writes it back twice a minute at most. So it
 //! may lag after a power cut, but it never claims too much.
 
 use std::fs::File;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use sampan_util::kept;
+use sampan_util::{bounded, file, kept};
 use serde::{Deserialize, Serialize};
 
 use super::record::LogState;
@@ -29,16 +29,45 @@ pub(super) struct End {
 #[derive(Debug, Default)]
 pub(super) struct EndFile(Option<File>);
 
-impl End {
-    /// What the file in a log's directory says. A power cut may have left it empty or torn, so that is no damage.
-    pub(super) fn read(dir: &Path) -> Option<Self> {
-        let file = kept::read(&dir.join(FILE)).ok()??;
-        let (checksum, content) = file.split_first_chunk::<4>()?;
-        if crc32fast::hash(content).to_le_bytes() != *checksum {
-            return None;
+/// What the file says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Recorded {
+    /// There is none: the log is new, or an earlier version has written it.
+    Nothing,
+    /// It is damaged. A power cut does not cause that, because it lies within one sector.
+    Damaged,
+    End(End),
+}
+
+impl Recorded {
+    /// Reads the file in a log's directory.
+    pub(super) fn read(dir: &Path) -> Self {
+        let path = dir.join(FILE);
+        let end = match bounded::read_small(&path) {
+            Ok(file) => decode(&file),
+            Err(error) if kept::is_media_error(&error) => None,
+            Err(_) => return Self::Nothing,
+        };
+        if end.is_none() {
+            kept::repaired(&path, "it is unreadable, or does not match its checksum");
         }
-        postcard::from_bytes(content).ok()
+        end.map_or(Self::Damaged, Self::End)
     }
+
+    pub(super) fn end(self) -> Option<End> {
+        match self {
+            Self::End(end) => Some(end),
+            Self::Nothing | Self::Damaged => None,
+        }
+    }
+}
+
+fn decode(file: &[u8]) -> Option<End> {
+    let (checksum, content) = file.split_first_chunk::<4>()?;
+    if content.len() != CONTENT_BYTES || crc32fast::hash(content).to_le_bytes() != *checksum {
+        return None;
+    }
+    postcard::from_bytes(content).ok()
 }
 
 impl EndFile {
@@ -48,11 +77,14 @@ impl EndFile {
         if postcard::to_slice(&end, &mut content).is_err() {
             return;
         }
-        if self.0.is_none() {
-            let mut options = File::options();
-            self.0 = options.write(true).create(true).truncate(false).mode(0o600).open(dir.join(FILE)).ok();
-        }
         let bytes = [&crc32fast::hash(&content).to_le_bytes()[..], &content].concat();
+        if self.0.is_none() {
+            let path = dir.join(FILE);
+            if Recorded::read(dir).end().is_none() && file::replace_private(&path, &bytes).is_err() {
+                return;
+            }
+            self.0 = File::options().write(true).open(path).ok();
+        }
         if let Some(Err(error)) = self.0.as_ref().map(|file| file.write_all_at(&bytes, 0)) {
             tracing::debug!(%error, "failed to record the end of the log");
         }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-use super::end::{End, EndFile};
+use super::end::{EndFile, Recorded};
 use super::record::{Chain, FORMAT, LogId, Record};
 use super::replay::{Replay, Replayed};
 use super::scan::{Evidence, Item, Scan, scan};
@@ -20,14 +20,15 @@ pub(super) fn recover(
 ) -> Result<(Wal, Recovered), WalError> {
     let dir = segments.dir().to_owned();
     let numbers = segments.numbers().map_err(|source| WalError::Io { path: dir.clone(), source })?;
-    let end = End::read(&dir);
+    let recorded = Recorded::read(&dir);
+    let end = recorded.end();
     let mut replay = Replay::new(applied);
     let mut full = VecDeque::new();
     // The last segment, if it has a head: its number, its length in use, and its chain.
     let mut last_used = None;
     let mut last_gap = None;
     let mut place: Option<(PathBuf, String)> = None;
-    for (number, scan) in scan_all(&segments, &numbers, end)? {
+    for (number, scan) in scan_all(&segments, &numbers, recorded)? {
         let path = segments.path(number);
         if let Some(offset) = scan.corrected {
             place.get_or_insert((path.clone(), format!("a bit is wrong in the record at byte {offset}")));
@@ -60,8 +61,8 @@ pub(super) fn recover(
     }
 
     // After a power cut the recorded end may lag, and then says nothing of what the gap held.
-    let recorded = end.filter(|end| Some((end.segment, end.offset)) > last_gap).map(|end| end.state);
-    let Replayed { state, entries, jump, had_gap, lost } = replay.finish(recorded, installed);
+    let end_state = end.filter(|end| Some((end.segment, end.offset)) > last_gap).map(|end| end.state);
+    let Replayed { state, entries, jump, had_gap, lost } = replay.finish(end_state, installed);
     if had_gap {
         place.get_or_insert((dir, format!("it ends before entry {applied}, which the tables hold")));
     }
@@ -86,14 +87,15 @@ pub(super) fn recover(
 }
 
 /// Scans the segments from the last to the first, and returns them in their order.
-fn scan_all(segments: &Segments, numbers: &[u64], end: Option<End>) -> Result<Vec<(u64, Scan)>, WalError> {
+fn scan_all(segments: &Segments, numbers: &[u64], recorded: Recorded) -> Result<Vec<(u64, Scan)>, WalError> {
     let mut scans = Vec::new();
     let mut is_closed = false;
     for number in numbers.iter().rev().copied() {
         let path = segments.path(number);
         let bytes = segments.read(number).map_err(|source| WalError::Io { path: path.clone(), source })?;
-        let durable = end.filter(|end| end.segment == number).map_or(0, |end| end.offset);
-        let scanned = scan(&bytes, number, Evidence { durable, is_closed })
+        let is_end_lost = recorded == Recorded::Damaged && scans.is_empty();
+        let durable = recorded.end().filter(|end| end.segment == number).map_or(0, |end| end.offset);
+        let scanned = scan(&bytes, number, Evidence { durable, is_closed, is_end_lost })
             .map_err(|error| corrupt(&path, &format!("has a record that cannot be decoded: {error}")))?;
         check_head(&scanned, number, &path)?;
         is_closed |= matches!(scanned.items.first(), Some(Item::Record(_)));

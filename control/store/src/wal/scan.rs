@@ -20,6 +20,8 @@ pub(super) struct Evidence {
     pub(super) durable: u64,
     /// Whether a later segment has a head, which voids whatever a torn write has left in this one.
     pub(super) is_closed: bool,
+    /// Whether it is the last one, and the record of its end is damaged.
+    pub(super) is_end_lost: bool,
 }
 
 /// What one segment says.
@@ -45,7 +47,10 @@ pub(super) fn scan(bytes: &[u8], number: u64, evidence: Evidence) -> Result<Scan
             continue;
         }
         let next_write = find_mark(bytes, number, offset + 1);
-        let was_durable = next_write.is_some() || (offset as u64) < evidence.durable;
+        // Without the recorded end, only an end that looks untouched is trusted.
+        let has_begun = offset == 0 || rest.iter().take(FRAME).any(|byte| *byte != 0);
+        let was_durable =
+            next_write.is_some() || (offset as u64) < evidence.durable || (evidence.is_end_lost && has_begun);
         // A torn frame is never corrected: it would be tried at each power cut, and would pass one day.
         if (was_durable || evidence.is_closed)
             && let Some((record, size)) = corrected_record(rest, &mut chain)

@@ -45,7 +45,7 @@ fn segments(dir: &Path, extension: &str) -> Vec<PathBuf> {
 /// Leaves a segment as a power cut during its last write does: that write's end was never recorded.
 fn tear(path: &Path, content: &[u8]) {
     std::fs::write(path, content).unwrap();
-    std::fs::write(path.with_file_name("end"), "").unwrap();
+    drop(std::fs::remove_file(path.with_file_name("end")));
 }
 
 #[test]

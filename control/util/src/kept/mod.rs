@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 pub use checksum::{from_json, has_checksum, to_json, verified, with_checksum};
 pub use copy::{copy_of, keep_with_copy, read_as_kept, read_with_copy};
-pub use report::{Finding, Outcome, cured, describe_loss, findings, lost, lost_as, repaired};
+pub use report::{Finding, Outcome, cured, describe_loss, findings, lost, lost_as, repaired, repaired_by};
 
 use crate::{bounded, file};
 

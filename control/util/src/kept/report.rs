@@ -45,6 +45,11 @@ fn version(path: &Path) -> Version {
 /// Reports a damaged file that is made or fetched again.
 pub fn repaired(path: &Path, why: impl Display) {
     let repair = table::find(path).and_then(|row| row.repair).unwrap_or("it is not used");
+    repaired_by(path, why, repair);
+}
+
+/// The same for a file that has several repairs.
+pub fn repaired_by(path: &Path, why: impl Display, repair: &str) {
     record(Outcome::Repaired, path, format!("{} is damaged ({why}): {repair}", path.display()));
 }
 

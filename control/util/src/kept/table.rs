@@ -149,11 +149,13 @@ pub const CHECKED: &[Row] = &[
             "images/index.copy.json",
             "images/volumes/index.json",
             "images/volumes/index.copy.json",
+            "images/index.lost",
+            "images/volumes/index.lost",
         ],
         check: "a checksum",
         repair: Some("it is restored from its second copy"),
         loss: Some(
-            "without both copies the names of images are lost; bring imported ones back with 'sampan image import'",
+            "without both copies the names of images are lost; bring imported ones back with 'sampan image import', or remove index.lost if there were none",
         ),
     },
     Row {
@@ -161,7 +163,7 @@ pub const CHECKED: &[Row] = &[
         check: "a digest, at the first use after a start",
         repair: Some("it is pulled again, or copied from a stored bundle"),
         loss: Some(
-            "the image was imported, and no pod gets the damaged files; bring it back with 'sampan image import'",
+            "the image was imported, and no pod gets the damaged files; bring it back with 'sampan image import', and --volume for a volume",
         ),
     },
     Row {
@@ -233,7 +235,8 @@ pub const UNCHECKED: &[&str] = &[
     "kubelet/pods/**",
     "kubelet/linux/*/hosts",
     "kubelet/logs/**",
-    "logs/*.log*",
+    "logs/*.log",
+    "logs/*.1",
     "storage/**",
     "manifests/**",
     "static-pods/**",

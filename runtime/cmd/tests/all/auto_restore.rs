@@ -44,7 +44,7 @@ async fn a_sole_server_goes_back_to_its_newest_intact_snapshot_and_reports_it() 
     // The files as a kill between moving the log and moving the tables leaves them.
     server.kill();
     let record = std::fs::read_to_string(db.join("restored.json")).unwrap();
-    std::fs::write(db.join("restored.json"), record.replace("Announced", "Begun")).unwrap();
+    std::fs::write(db.join("restored.json"), record.trim_end().replace("Announced", "Begun")).unwrap();
     std::fs::remove_dir_all(db.join("wal")).unwrap();
     server.start().await;
     assert!(reads(&server, "kept").await);
@@ -54,9 +54,18 @@ async fn a_sole_server_goes_back_to_its_newest_intact_snapshot_and_reports_it() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_several_servers_never_restores_by_itself() {
     let mut server = first(&["--snapshot-auto-restore"]).await;
-    let _second = joined("s2", &server).await;
+    let second = joined("s2", &server).await;
     wait_for_voters(&server, 2).await;
+    write(&second, "after-the-snapshot").await;
     server.stop();
     std::fs::write(server.data_dir().join("db/state.redb"), "damaged").unwrap();
+    server.start().await;
+    assert!(reads(&server, "after-the-snapshot").await);
+    assert!(!server.errors().contains("went back to"));
+
+    // Without its list of members it cannot be rebuilt either.
+    server.stop();
+    std::fs::write(server.data_dir().join("db/state.redb"), "damaged").unwrap();
+    std::fs::remove_file(server.data_dir().join("db/members.json")).unwrap();
     assert!(server.refused().contains("may be one of several"));
 }

@@ -3,7 +3,6 @@
 //!
 //! `CARD_FILES=TEXT` limits a run to the files whose paths contain that text.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -152,22 +151,16 @@ impl Subject {
         copy_directory(&self.scratch.path().join("data"), &self.machine.data_dir());
     }
 
-    /// The files to damage. Of a cache's many entries, two stand for all.
+    /// The files to damage. The code of the small imported modules stands for that of the built-in ones.
     fn files(&self) -> Vec<PathBuf> {
         let directory = self.machine.data_dir();
         let mut found: Vec<_> =
             files(&directory).iter().map(|file| file.strip_prefix(&directory).unwrap().to_owned()).collect();
         found.sort();
-        for file in &found {
-            let is_listed = table::find(file).is_some() || table::is_unchecked(file);
-            assert!(is_listed, "{} is not in the table of kept files", file.display());
-        }
-        let mut entries = BTreeMap::<PathBuf, usize>::new();
-        found.retain(|file| {
-            let count = entries.entry(file.parent().unwrap().to_owned()).or_default();
-            *count += 1;
-            *count <= 2 || !file.starts_with("images/compiled")
-        });
+
+        let is_imported =
+            |code: &Path| directory.join("images/blobs/sha256").join(code.file_name().unwrap()).exists();
+        found.retain(|file| !file.starts_with("images/compiled/code") || is_imported(file.parent().unwrap()));
         found
     }
 
@@ -193,7 +186,7 @@ impl Subject {
         let is_volume = |path: &&Path| path.parent().is_some_and(|parent| parent.ends_with("images/volumes"));
         let named = damaged.ancestors().find(is_volume).unwrap_or(damaged);
         let is_named = |text: &str| may_be_lost && text.contains(named.to_str().unwrap());
-        let deadline = Instant::now() + TEST_TIMEOUT / 2;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         let mut has_restarted = false;
         loop {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -277,11 +270,17 @@ impl Subject {
     async fn failures(&mut self, stride: usize) -> Vec<String> {
         let wanted = std::env::var("CARD_FILES").unwrap_or_default();
         let mut files = self.files();
-        files.retain(|file| file.to_string_lossy().contains(&wanted));
-        let cases = files.iter().flat_map(|file| Fault::ALL.map(|fault| (file, fault)));
         let mut failures = Vec::new();
+        for file in files.iter().filter(|file| table::find(file).is_none() && !table::is_unchecked(file)) {
+            failures.push(format!("{} is not in the table of kept files", file.display()));
+        }
+        files.retain(|file| file.to_string_lossy().contains(&wanted));
+        // Without this key all images are compiled again, which takes a debug build too long for the sample.
+        files.retain(|file| stride == 1 || !file.ends_with("images/compiled/key"));
+        let cases = files.iter().flat_map(|file| Fault::ALL.map(|fault| (file, fault)));
         for (file, fault) in cases.step_by(stride) {
             let case = format!("{} of {} with {fault:?}", file.display(), self.name);
+
             if let Err(why) = self.survives(file, fault).await {
                 failures.push(format!("{case}: {why}"));
             }

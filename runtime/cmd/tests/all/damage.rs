@@ -93,6 +93,26 @@ async fn a_sole_server_needs_only_its_database() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_server_that_loses_its_whole_log_does_not_pass_for_an_empty_one() {
+    let mut server = first(&[]).await;
+    let tables = server.data_dir().join("db/state.redb");
+    write(&server, "lost").await;
+    until("the first checkpoint", &server, || async {
+        let content = std::fs::read(&tables).unwrap();
+        content.windows(b"/registry/".len()).any(|part| part == b"/registry/").then_some(())
+    })
+    .await;
+    // The file has the checkpoint's pages a moment before its commit.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    server.kill();
+    std::fs::remove_dir_all(server.data_dir().join("db/wal")).unwrap();
+    server.start().await;
+    let health = server.run(&["health"]);
+    assert_eq!(health.status.code(), Some(3), "{health:?}");
+    assert!(String::from_utf8_lossy(&health.stdout).contains("db/wal is damaged"), "{health:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_needs_only_its_key() {
     let mut server = first(&[]).await;
     let (mut agent, client) = (joining("edge", &server), server.client().await);

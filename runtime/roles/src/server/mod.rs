@@ -248,6 +248,7 @@ async fn attach(
         }
     };
     futures::future::try_join(extended, node.attach(setup.ranges(settings, port), service)).await?;
+    setup.store.begin_first_checkpoint();
     auto_restore::announce(settings, &control_plane.api);
     let url = names::url(settings, port);
     kubeconfig_file::write(settings, &url, &setup.pki.admin_kubeconfig(&url))?;

@@ -57,7 +57,14 @@ pub(crate) fn explain(error: OpenError, data_dir: &Path) -> CommandError {
              contains them"
                 .to_owned()
         }
+        _ if is_media_error(&error) => "the disk fails; copy the data directory to another one".to_owned(),
         _ => "name another directory with --data-dir".to_owned(),
     };
     CommandError::new(format!("{}; {mend}", sampan_util::error::chain(&error)))
+}
+
+/// Whether the medium is among an error's causes.
+fn is_media_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    causes.any(|cause| cause.downcast_ref().is_some_and(sampan_util::kept::is_media_error))
 }

@@ -125,7 +125,7 @@ pub(crate) async fn open(
                 let rebuilt =
                     Box::pin(rebuild_from_others(process, config.clone(), Arc::clone(&peers), &damage)).await;
                 if let Some(store) = rebuilt.map_err(|error| explain(error, data_dir))? {
-                    kept::repaired(path, why);
+                    kept::repaired_by(path, why, "the database is rebuilt from the others");
                     return Ok(store);
                 }
             }

@@ -493,7 +493,9 @@ fn a_damaged_index_of_images_is_reported() {
     let place = Fixture::new();
     place.import("one", &place.file("1.wasm", &module(1))).unwrap();
     for content in ["", "{\"version\": 1}", "{\"version\": 99, \"images\": []}"] {
-        fs::write(place.images().join("index.json"), content).unwrap();
+        for name in ["index.json", "index.copy.json"] {
+            fs::write(place.images().join(name), content).unwrap();
+        }
         let library = Library::open(&place.images()).unwrap();
         let error = library.find("one").unwrap_err().to_string();
         assert!(

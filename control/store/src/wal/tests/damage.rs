@@ -145,3 +145,17 @@ fn entries_that_a_later_term_has_replaced_do_not_pass_for_those() {
     zero(&segments(dir.path(), "wal")[0], start..SEGMENT);
     assert!(open_damaged(dir.path(), 0).2.lost.is_some());
 }
+
+#[test]
+fn with_a_damaged_record_of_the_end_only_an_untouched_end_is_trusted() {
+    for zeroed in [SEGMENT..SEGMENT, 1_000..SEGMENT, 0..SEGMENT] {
+        let dir = filled(20);
+        zero(&dir.path().join("end"), 0..100);
+        zero(&segments(dir.path(), "wal")[3], zeroed.clone());
+        if zeroed.is_empty() {
+            assert_eq!(open(dir.path()).1.len(), 20);
+        } else {
+            assert!(open_damaged(dir.path(), 0).2.lost.is_some(), "{zeroed:?}");
+        }
+    }
+}
