@@ -6,6 +6,7 @@
 mod bundle;
 mod commands;
 mod embedded;
+mod owner;
 mod standalone;
 
 use std::process::ExitCode;

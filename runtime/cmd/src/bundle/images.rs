@@ -165,7 +165,7 @@ impl Packer<'_> {
 /// Opens this machine's images. Those of a service with its own user are open to that user only.
 fn open_own(path: &Path) -> Option<Library> {
     // Opening changes the directory, and root must not follow the links of a service's user.
-    if path.parent().and_then(crate::commands::owner::other_owner).is_some() {
+    if path.parent().and_then(crate::owner::other_owner).is_some() {
         print_notice("this machine's images are not used: they belong to the service's user");
         return None;
     }

@@ -31,7 +31,7 @@ pub(super) fn run(
     describe: fn(&Contents) -> String,
 ) -> Result<(), CommandError> {
     let data_dir = selected_dir::existing_or_new(data_dir)?;
-    let input = super::owner::become_owner_with(&data_dir, file)?;
+    let input = crate::owner::become_owner_with(&data_dir, file)?;
     let joined = sampan_join::joined(&data_dir.join("tls"))
         .with_context(|| "this machine's keys cannot be used".to_owned())?;
     let rejected = || format!("bundle {} was rejected", file.display());

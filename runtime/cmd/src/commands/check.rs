@@ -80,7 +80,7 @@ pub(super) fn run(args: CheckArgs) -> Result<ExitCode, CommandError> {
     let limits = if is_portable() { portable_limits() } else { linux_limits() };
     let programs = [linux_containers(), kubectl()];
     // The other checks need no privileges, and write to the data directory as the service would.
-    super::owner::become_owner(&data_dir)?;
+    crate::owner::become_owner(&data_dir)?;
     let mut findings = vec![
         kernel(),
         clock(SystemTime::now()),

@@ -17,7 +17,7 @@ use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::{ArtifactError, Compiler};
 use sampan_wasm::engine::{Engines, Tier};
 
-use super::owner::{self, Input};
+use crate::owner::{self, Input};
 use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::print_notice;

@@ -11,7 +11,7 @@ use sampan_dev::selected_dir;
 pub(super) fn run(args: KubeconfigArgs) -> Result<ExitCode, CommandError> {
     let data_dir = selected_dir::existing(args.data.data_dir)?;
     // A certificate for a user is recorded in a file that the server must read.
-    super::owner::become_owner(&data_dir)?;
+    crate::owner::become_owner(&data_dir)?;
     let tls = data_dir.join("tls");
     let missing = || {
         format!(

@@ -18,7 +18,6 @@ mod kubectl;
 pub(crate) mod kubectl_advice;
 mod new;
 mod node_replace;
-pub(crate) mod owner;
 mod proxy_variables;
 mod snapshot;
 mod support_bundle;

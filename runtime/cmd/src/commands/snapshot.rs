@@ -9,7 +9,8 @@ use jiff::Timestamp;
 use sampan_backup::{BackupError, Contents, Existing, Passphrase, SaveOptions, Seal, Summary};
 use sampan_store::Revision;
 
-use super::{etcd_snapshot, owner};
+use super::etcd_snapshot;
+use crate::owner;
 use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::mode::Mode;

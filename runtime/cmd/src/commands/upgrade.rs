@@ -13,8 +13,8 @@ use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::ArtifactError;
 use sampan_wasm::engine::Engines;
 
-use super::owner::become_owner_of_upgrades;
 use super::print;
+use crate::owner::become_owner_of_upgrades;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::{self, Command, UpgradeArgs, UpgradeCommand, UpgradeTrialArgs};
 use sampan_config::installed::InstalledService;

@@ -17,7 +17,7 @@ use sampan_process::paths::resolve_links;
 const COPIES: &str = "runtime/input";
 
 /// A command's input, at a path where the owner of the data directory can read it.
-pub(super) struct Input {
+pub(crate) struct Input {
     path: PathBuf,
     /// The locked directory, if the path is that of a copy in it.
     copies: Option<File>,
@@ -25,12 +25,12 @@ pub(super) struct Input {
 
 /// Makes root the owner of a data directory, for good. It changes only this thread and those that it starts later, so
 /// it must be called before any runtime is built.
-pub(super) fn become_owner(data_dir: &Path) -> Result<(), CommandError> {
+pub(crate) fn become_owner(data_dir: &Path) -> Result<(), CommandError> {
     become_user(other_owner(data_dir), data_dir)
 }
 
 /// The same for an upgrade, which runs the binaries in its directory: that directory's owner counts too.
-pub(super) fn become_owner_of_upgrades(data_dir: &Path) -> Result<(), CommandError> {
+pub(crate) fn become_owner_of_upgrades(data_dir: &Path) -> Result<(), CommandError> {
     become_user(other_owner(data_dir).or_else(|| owner_of_upgrades(data_dir)), data_dir)
 }
 
@@ -41,7 +41,7 @@ fn become_user(owner: Option<(Uid, Gid)>, data_dir: &Path) -> Result<(), Command
 }
 
 /// The same for a command that reads `path`. A file that the owner cannot read is copied for it.
-pub(super) fn become_owner_with(data_dir: &Path, path: &Path) -> Result<Input, CommandError> {
+pub(crate) fn become_owner_with(data_dir: &Path, path: &Path) -> Result<Input, CommandError> {
     let in_place = Input { path: path.to_owned(), copies: None };
     if other_owner(data_dir).is_none() {
         return Ok(in_place);
@@ -119,7 +119,7 @@ fn copy(file: &mut File, path: &Path) -> io::Result<Input> {
 }
 
 impl Input {
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }
