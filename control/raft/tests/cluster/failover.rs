@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
-use sampan_store::{Revision, Storage, StorageError, WatchEvent, WatchRequest};
+use sampan_store::{DiskFaults, DiskOp, Revision, Storage, StorageError, WatchEvent, WatchRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{Cluster, SOON, TIMING, eventually, get, get_local, put, put_surely};
@@ -53,6 +53,37 @@ async fn a_lost_leader_is_followed_by_another_and_no_acknowledged_write_is_lost(
             assert_eq!(found.kvs[0].mod_revision, *revision);
         }
     }
+    cluster.end().await;
+}
+
+/// A device on which the log can add no segment.
+struct Full;
+
+impl DiskFaults for Full {
+    fn before(&self, op: DiskOp<'_>) -> std::io::Result<()> {
+        let (DiskOp::Write { path, .. } | DiskOp::SetLen { path, .. } | DiskOp::Sync { path }) = op;
+        if path.extension().is_some_and(|extension| extension == "new") {
+            return Err(std::io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_device_is_full_hands_over_so_that_writes_go_on() {
+    let mut cluster = Cluster::of(3).await;
+    let full = cluster.other(&[cluster.leader().await]);
+    cluster.stop(full).await;
+    cluster.nodes[full].faults = Some(Arc::new(Full));
+    cluster.restart(full).await;
+    eventually("the full member leads", || async {
+        drop(cluster.store(full).transfer_leadership(Some(cluster.id(full))).await);
+        cluster.leader().await == full
+    })
+    .await;
+    put_surely(&*cluster.store(full), "a", "1").await;
+    assert!(cluster.store(full).stats().out_of_space);
+    assert_ne!(cluster.leader().await, full);
     cluster.end().await;
 }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use sampan_raft::{Member, MemberId, OpenError, RaftConfig, RaftStore, Start, Timing};
 use sampan_store::{
-    DurableConfig, Level, Op, RangeRequest, Revision, Storage, StorageError, Txn, TxnResponse,
+    DiskFaults, DurableConfig, Level, Op, RangeRequest, Revision, Storage, StorageError, Txn, TxnResponse,
+    Urgency,
 };
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -49,6 +50,8 @@ pub(crate) struct Node {
     pub(crate) level: Level,
     /// The level that it holds from its next start on.
     pub(crate) held: Option<Level>,
+    /// Where its disk fails from its next start on. With it, its log keeps a reserve.
+    pub(crate) faults: Option<Arc<dyn DiskFaults>>,
 }
 
 /// Members over a network in memory.
@@ -103,7 +106,7 @@ impl Cluster {
         let number = self.nodes.len();
         let member = member(u8::try_from(number + 1).unwrap());
         let (dir, level) = (tempfile::tempdir().unwrap(), self.level);
-        self.nodes.push(Node { member, dir, store: None, level, held: None });
+        self.nodes.push(Node { member, dir, store: None, level, held: None, faults: None });
         self.start(number, if number == 0 { Start::Bootstrap } else { Start::Join }).await;
         number
     }
@@ -114,6 +117,10 @@ impl Cluster {
         config.store.volatile_prefixes.clone_from(&self.volatile);
         config.store.level = node.level;
         config.held_level = node.held;
+        if node.faults.is_some() {
+            config.store.faults.clone_from(&node.faults);
+            config.store.urgency = Some(|_| Urgency::Ordinary);
+        }
         config.sole_marker = Some(node.dir.path().join("sole"));
         let peers = self.net.peers(node.member.id);
         // Tasks that a crash left running in this process may hold the directory for a moment.

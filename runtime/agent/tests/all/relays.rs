@@ -68,6 +68,9 @@ async fn a_newer_connection_replaces_the_older_one() {
     let shown = lost.wait_for(|state| state.connected.is_none());
     tokio::time::timeout(TEST_TIMEOUT, shown).await.expect("it is closed").unwrap();
     drop(first);
-    eventually("the second answers", || async { ask(&one, "n1").await.ok().filter(|t| t == "second") }).await;
-    assert_eq!(one.tunnels.connected().len(), 1);
+    // The first may have connected once more before it ended, and so replaced the second for a moment.
+    eventually("only the second is connected, and answers", || async {
+        ask(&one, "n1").await.ok().filter(|text| text == "second" && one.tunnels.connected().len() == 1)
+    })
+    .await;
 }

@@ -4,8 +4,10 @@
 //! `CARD_FILES=TEXT` limits a run to the files whose paths contain that text.
 
 use std::ffi::OsString;
+use std::fs::Permissions;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret};
@@ -100,13 +102,37 @@ struct Subject {
     library: PathBuf,
 }
 
+/// Makes `to` a copy of `from`, with its permissions and links, and without its sockets.
 fn copy_directory(from: &Path, to: &Path) {
-    let removed = Command::new("sh")
-        .args(["-c", r#"! test -e "$0" || { chmod -R u+w "$0" && rm -r "$0"; }"#])
-        .arg(to)
-        .status();
-    assert!(removed.unwrap().success());
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    remove_directory(to);
+    std::fs::create_dir(to).unwrap();
+    for entry in from.read_dir().unwrap().map(Result::unwrap) {
+        let (kind, copy) = (entry.file_type().unwrap(), to.join(entry.file_name()));
+        if kind.is_dir() {
+            copy_directory(&entry.path(), &copy);
+        } else if kind.is_symlink() {
+            symlink(entry.path().read_link().unwrap(), copy).unwrap();
+        } else if kind.is_file() {
+            std::fs::copy(entry.path(), copy).unwrap();
+        }
+    }
+    std::fs::set_permissions(to, from.metadata().unwrap().permissions()).unwrap();
+}
+
+/// Removes a directory if it exists, also with read-only ones in it.
+fn remove_directory(path: &Path) {
+    if !path.exists() {
+        return;
+    }
+    std::fs::set_permissions(path, Permissions::from_mode(0o700)).unwrap();
+    for entry in path.read_dir().unwrap().map(Result::unwrap) {
+        if entry.file_type().unwrap().is_dir() {
+            remove_directory(&entry.path());
+        } else {
+            std::fs::remove_file(entry.path()).unwrap();
+        }
+    }
+    std::fs::remove_dir(path).unwrap();
 }
 
 impl Subject {
@@ -115,11 +141,8 @@ impl Subject {
         let scratch = tempfile::tempdir().unwrap();
         let name = machine.name.clone();
         std::fs::write(scratch.path().join("limits"), format!("{LIMITS}\n")).unwrap();
-        let archive = path(scratch.path(), "limits.tar");
-        let packed =
-            Command::new("tar").args(["-cf", &archive, "limits"]).current_dir(scratch.path()).status();
-        assert!(packed.unwrap().success());
-        machine.ok(&["image", "import", "--volume", &format!("own/limits:{name}"), &archive]);
+        let file = path(scratch.path(), "limits");
+        machine.ok(&["image", "import", "--volume", &format!("own/limits:{name}"), &file]);
         let module = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/hello.wasm");
         machine.ok(&["image", "import", &format!("own/hello:{name}"), module]);
         let pod = json!({"metadata": {"name": name}, "spec": {

@@ -191,6 +191,23 @@ fn an_installation_follows_the_configuration_file() {
 }
 
 #[test]
+fn no_command_takes_the_default_directory_for_one_that_a_lost_configuration_named() {
+    let machine = tempfile::tempdir().unwrap();
+    let root = machine.path();
+    write(root, "site.yaml", "data-dir: /data\n");
+    write(root, "data/tls/machine.key", "");
+    ok(&run("install", root, &["server", "--config", "/site.yaml"]));
+    assert_eq!(mode(&root.join("data")), mode(&root.join("data/tls")), "others may share the directory");
+    let refused = run("install", root, &["server"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("has its data in /data"), "{refused:?}");
+
+    write(root, "var/lib/sampan/tls/machine.key", "");
+    std::fs::remove_file(root.join("site.yaml")).unwrap();
+    let refused = run("uninstall", root, &["--purge"]);
+    assert!(!refused.status.success() && root.join("var/lib/sampan/tls").exists(), "{refused:?}");
+}
+
+#[test]
 fn uninstall_says_what_it_has_removed_and_what_stays() {
     let machine = tempfile::tempdir().unwrap();
     let root = machine.path();

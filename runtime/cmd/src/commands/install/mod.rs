@@ -41,6 +41,7 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
         let given = options::read(args.role, &args.options, &installed);
         given.is_ok_and(|given| machine.planned_service(&given, &installed.0).value(option).is_some())
     });
+    let given = args.options.clone();
     args.options.extend(restored.iter().map(|kept| OsString::from(&kept.argument)));
     let mut options = options::read(args.role, &args.options, &installed)?;
     if let Some(name) = args.user {
@@ -58,7 +59,7 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     options.arguments.retain(|argument| restored.iter().all(|kept| kept.argument != *argument));
     options.kept_lines = installed.kept_lines(args.role, &restored, &options.variables);
     let service = machine.planned_service(&options, &units::variables(&options));
-    refuse_move(&machine, &service, &args.options)?;
+    refuse_move(&machine, &service, &given)?;
     follow(&machine, &service, &mut options)?;
     let program = machine.own_program()?;
     let mut started = Instant::now();
