@@ -135,11 +135,13 @@ impl PemStore {
     pub(crate) fn set_aside(&self, name: &str) -> Result<(), PkiError> {
         let Self::Directory(dir) = self else { return Ok(()) };
         let path = dir.join(name);
-        match std::fs::rename(&path, path.with_added_extension("damaged")) {
-            Ok(()) => kept::repaired(&path, "neither it nor a copy can be used"),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(source) => return Err(file_error(&path, source)),
+        // On a read-only disk, even the renaming of a missing file fails as read-only.
+        if matches!(path.try_exists(), Ok(false)) {
+            return Ok(());
         }
+        let aside = path.with_added_extension("damaged");
+        std::fs::rename(&path, aside).map_err(|source| file_error(&path, source))?;
+        kept::repaired(&path, "neither it nor a copy can be used");
         Ok(())
     }
 
