@@ -107,7 +107,8 @@ async fn restart_with_volume(sampan: &Path, bytes: usize) -> Result<(Duration, D
 
     let begin = Instant::now();
     let node = NodeProcess::spawn(sampan, &data, 250)?;
-    while !responds(address, RESPONSE_TIMEOUT).unwrap_or(false) {
+    // A connection from before the pod has its address may never be answered.
+    while !responds(address, Duration::from_millis(200)).unwrap_or(false) {
         if begin.elapsed() > RESPONSE_TIMEOUT {
             return Err(BenchError::Failed("the pod does not respond after the restart".to_owned()));
         }
