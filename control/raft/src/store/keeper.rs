@@ -72,11 +72,13 @@ const HAND_OVER_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration
 /// grows, because the others may be full too.
 pub(super) async fn hand_over_when_full(core: Arc<Core>) {
     let (first, longest) = HAND_OVER_PAUSES;
-    let (mut pause, mut due) = (first, Instant::now());
+    let mut pause = first;
+    let mut due = Instant::now();
     loop {
         tokio::time::sleep(first).await;
         if !core.machine.is_full() {
-            (pause, due) = (first, Instant::now());
+            pause = first;
+            due = Instant::now();
         } else if Instant::now() >= due && core.leadership.borrow().mine {
             Box::pin(crate::membership::hand_over(&core)).await;
             due = Instant::now() + pause;
