@@ -23,7 +23,7 @@ pub(crate) struct Input {
     copies: Option<File>,
 }
 
-/// Makes root the owner of a data directory, for good. It changes only this thread and those that it starts later, so
+/// Switches root to the user who owns a data directory, for good. It changes only this thread and those that it starts later, so
 /// it must be called before any runtime is built.
 pub(crate) fn become_owner(data_dir: &Path) -> Result<(), CommandError> {
     become_user(other_owner(data_dir), data_dir)

@@ -231,6 +231,7 @@ pub const UNCHECKED: &[&str] = &[
     "runtime/upgrade/*.lock",
     "runtime/upgrade/reserve",
     "runtime/files/**",
+    "runtime/input/*",
     "kubelet/disk-probe",
     "kubelet/pods/**",
     "kubelet/linux/*/hosts",
@@ -303,7 +304,7 @@ mod tests {
         for row in CHECKED {
             let [repair, loss] = [row.repair, row.loss]
                 .map(|text| text.unwrap_or_default().replace(" '", " `").replace("' ", "` "));
-            let loss = loss.strip_suffix('\'').map_or(loss.clone(), |start| format!("{start}`"));
+            let loss = loss.replace("',", "`,");
             table += &format!("| `{}` | {} | {repair} | {loss} |\n", row.patterns.join("`, `"), row.check);
         }
         let page = std::fs::read_to_string(PAGE).unwrap();
