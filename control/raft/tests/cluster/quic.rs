@@ -9,12 +9,12 @@ use rcgen::{
 };
 use sampan_raft::{Member, QuicPeers, RaftStore, Start, Timing};
 use sampan_transport::{Credentials, Endpoint, EndpointConfig, Identity, SystemClock};
-use tempfile::TempDir;
+
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::relay::Relay;
-use crate::support::{SOON, TIMING, config, get, put, put_surely};
+use crate::support::{Directory, SOON, TIMING, config, get, put, put_surely};
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 
@@ -41,7 +41,7 @@ fn identity(authority: &Authority, name: &str) -> Identity {
 struct Server {
     identity: Identity,
     member: Member,
-    dir: TempDir,
+    dir: Directory,
     timing: Timing,
     /// How long datagrams to it are delayed.
     delay: Duration,
@@ -62,7 +62,7 @@ impl Server {
         let identity = identity(authority, name);
         let key = identity.own().key;
         let member = Member { id: key.member_id(), name: name.into(), addresses: vec![], key: key.0 };
-        let dir = tempfile::tempdir().unwrap();
+        let dir = Directory::new();
         Self {
             identity,
             member,

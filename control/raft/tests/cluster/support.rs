@@ -1,6 +1,6 @@
 //! A cluster to test with.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,10 +41,32 @@ pub(crate) fn config(dir: PathBuf, member: Member) -> RaftConfig {
     RaftConfig { timing: TIMING, ..RaftConfig::new(store, member) }
 }
 
+/// A member's temporary directory, which is removed although the member may still run.
+pub(crate) struct Directory(TempDir);
+
+impl Directory {
+    pub(crate) fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // The member's tasks outlive the test, and a file that they create during the removal makes it fail.
+        while std::fs::remove_dir_all(self.path())
+            .is_err_and(|error| error.kind() == std::io::ErrorKind::DirectoryNotEmpty)
+        {}
+    }
+}
+
 /// One member: its directory, and its store while it runs.
 pub(crate) struct Node {
     pub(crate) member: Member,
-    pub(crate) dir: TempDir,
+    pub(crate) dir: Directory,
     pub(crate) store: Option<Arc<RaftStore>>,
     /// What it understands from its next start on.
     pub(crate) level: Level,
@@ -105,7 +127,8 @@ impl Cluster {
     pub(crate) async fn add(&mut self) -> usize {
         let number = self.nodes.len();
         let member = member(u8::try_from(number + 1).unwrap());
-        let (dir, level) = (tempfile::tempdir().unwrap(), self.level);
+        let dir = Directory::new();
+        let level = self.level;
         self.nodes.push(Node { member, dir, store: None, level, held: None, faults: None });
         self.start(number, if number == 0 { Start::Bootstrap } else { Start::Join }).await;
         number
