@@ -10,7 +10,7 @@ use sampan_guest::mqtt::Message;
 use sampan_guest::mqtt::wire::topic;
 use sampan_guest::{readiness, shutdown};
 
-use crate::broker::{Broker, Outcome};
+use crate::broker::{Attempt, Broker, Outcome};
 use crate::engine::{Action, Arguments, CallId, Limits, Operation, Plain};
 use crate::http::{ConnectionId, Fetch, Request, Response, Server};
 use crate::node;
@@ -27,7 +27,7 @@ enum Call {
     Load,
     /// `is_unsafe`: the outbox has refused messages, of which some may be this call's.
     Message {
-        topic: String,
+        attempt: Attempt,
         is_unsafe: bool,
     },
     Schedule(String),
@@ -145,18 +145,18 @@ impl App {
             let Some(broker) = self.broker.as_mut().filter(|_| self.versions.working().is_some()) else {
                 return;
             };
-            let Some(message) = broker.start(now) else { return };
-            let (topic, fields) = (message.topic.clone(), Plain::message(message));
-            let matches = |filter: &&String| topic::matches(filter, &topic) && !broker.is_dead_letter(&topic);
+            let Some((attempt, message)) = broker.start(now) else { return };
+            let is_dead_letter = broker.settings.inbox.is_dead_letter(&message.topic);
+            let matches = |filter: &&String| !is_dead_letter && topic::matches(filter, &message.topic);
             let filters: Vec<_> = self.exports.filters.iter().filter(matches).cloned().collect();
             if filters.is_empty() {
-                broker.end(&topic, Outcome::Unselected, now);
+                broker.end(&attempt, Outcome::Unselected, now);
                 continue;
             }
             self.call(
-                Call::Message { topic, is_unsafe: false },
+                Call::Message { attempt, is_unsafe: false },
                 "message",
-                [Plain::Texts(filters)].into_iter().chain(fields).collect(),
+                [Plain::Texts(filters)].into_iter().chain(Plain::message(message)).collect(),
             );
             // Slow handlers must not keep the loop from the broker's pings and from clients.
             if now.elapsed() > self.limits.busy_timeout / 4 {
@@ -258,14 +258,14 @@ impl App {
                 Ok(exports) => self.accept(exports, now)?,
                 Err(why) => self.versions.reject(&why, now),
             },
-            (Some(Call::Message { topic, is_unsafe }), result) => {
+            (Some(Call::Message { attempt, is_unsafe }), result) => {
                 let outcome = if is_unsafe {
                     Outcome::Unsafe
                 } else {
                     result.map_or_else(Outcome::Failed, |_| Outcome::Handled)
                 };
                 if let Some(broker) = &mut self.broker {
-                    broker.end(&topic, outcome, now);
+                    broker.end(&attempt, outcome, now);
                 }
             }
             (Some(Call::Request(connection, request)), result) => {
@@ -344,7 +344,7 @@ impl App {
     fn time_to_next_start(&mut self) -> Duration {
         let (now, is_working) = (Instant::now(), self.versions.working().is_some());
         let message =
-            self.broker.as_ref().filter(|_| is_working).and_then(|broker| broker.inbox.next_start());
+            self.broker.as_ref().filter(|_| is_working).and_then(|broker| broker.inbox.next_call_time());
         let request = self.server.as_ref().is_some_and(Server::has_unread).then_some(now);
         let next = [message, request].into_iter().flatten().fold(self.versions.next_check(), Instant::min);
         let schedules =

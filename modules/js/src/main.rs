@@ -6,7 +6,7 @@ mod broker;
 mod cron;
 mod engine;
 mod http;
-mod inbox;
+
 mod node;
 mod settings;
 mod source;

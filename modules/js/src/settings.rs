@@ -5,17 +5,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use sampan_guest::mqtt::wire::{invalid, topic};
-use sampan_guest::mqtt::{Options, Qos};
+use sampan_guest::mqtt::Options;
+use sampan_guest::mqtt::wire::invalid;
+use sampan_mqtt_delivery::inbox::{self, Order, Policy};
 
 use crate::engine::Limits;
-use crate::{broker, inbox, node};
+use crate::{broker, node};
 
 const DEFAULT_SCRIPT: &str = "/etc/scripts/main.js";
 /// The memory of the container without a script's heap and buffers.
 const BASE_BYTES: u64 = 1536 << 10;
-/// As for the handlers that the node calls.
-const DEAD_LETTER_ATTEMPTS: u16 = 10;
+
 const MAX_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 pub struct Settings {
@@ -69,28 +69,22 @@ fn read_broker(message_bytes: usize) -> io::Result<Option<broker::Settings>> {
     }
     // A dead letter has a longer topic than its message.
     options.max_packet_bytes = (message_bytes + 1024) as u32;
-    let level = |name, separators: &[char]| match variable(name) {
-        Some(text) if !topic::is_name(&text) || text.contains(separators) => {
-            Err(invalid(format!("invalid {name} \"{text}\": expected a name without wildcards")))
-        }
-        text => Ok(text.map(|text| text.trim_end_matches('/').to_owned())),
-    };
-    let dead_letter_topic = level("SAMPAN_MQTT_DEAD_LETTER_TOPIC", &[])?;
-    let attempts = if dead_letter_topic.is_some() { DEAD_LETTER_ATTEMPTS } else { 0 };
+    let defaults = Policy { max_bytes: 2 * message_bytes, ..Policy::SCRIPT };
+    let mut inbox = inbox::Settings::read(&variable, defaults, broker::WINDOW.get())
+        .map_err(|error| invalid(error.to_string()))?;
+    inbox.dead_letter_topic = inbox.dead_letter_topic.map(|topic| topic.trim_end_matches('/').to_owned());
+    // The messages of a topic share a queue on the volume, from which only the first can be taken.
+    if inbox.policy.order == Order::Relaxed {
+        return Err(invalid(
+            "SAMPAN_MQTT_ORDER: a script handles the messages of a topic only in strict order",
+        ));
+    }
     Ok(Some(broker::Settings {
         options,
         has_session,
         filters_file: data.join("filters"),
         spool_directory: volume.map(|_| data.join("waiting")),
-        qos: if number("SAMPAN_MQTT_QOS", 0, 2, 1)? == 0 { Qos::AtMostOnce } else { Qos::AtLeastOnce },
-        group: level("SAMPAN_MQTT_GROUP", &['/'])?,
-        dead_letter_topic,
-        policy: inbox::Policy {
-            max_attempts: Some(number("SAMPAN_MQTT_MAX_ATTEMPTS", 0, u16::MAX, attempts)?.into())
-                .filter(|count| *count > 0),
-            concurrency: number("SAMPAN_MQTT_CONCURRENCY", 1, broker::WINDOW.get(), 64)?.into(),
-            max_bytes: 2 * message_bytes,
-        },
+        inbox,
     }))
 }
 

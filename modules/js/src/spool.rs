@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use log::{error, warn};
 use sampan_guest::mqtt::{Message, Queue};
+use sampan_mqtt_delivery::inbox::{FileId, Summary};
 
 /// What the directory and the files of a queue take on the disk beside its records.
 const QUEUE_BYTES: u64 = 12 << 10;
@@ -50,20 +51,22 @@ impl Spool {
         Ok(spool)
     }
 
-    pub fn topics(&self) -> impl Iterator<Item = &str> {
-        self.queues.iter().map(|stored| stored.topic.as_str())
+    /// The queues with their topics, the oldest first.
+    pub fn queues(&self) -> impl Iterator<Item = (FileId, &str)> {
+        self.queues.iter().map(|stored| (FileId(stored.number), stored.topic.as_str()))
     }
 
-    /// Adds messages of one topic durably, all or none.
-    pub fn push(&mut self, topic: &str, messages: &[&Message]) -> io::Result<()> {
+    /// Adds messages of one topic durably, all or none, and returns their queue.
+    pub fn push(&mut self, topic: &str, messages: &[&Message]) -> io::Result<FileId> {
         let used: u64 = self.queues.iter().map(|stored| QUEUE_BYTES + stored.queue.disk_bytes()).sum();
         // A message takes more room in memory than on the disk.
-        let added: u64 = messages.iter().map(|message| crate::inbox::size(message) as u64).sum();
+        let added: u64 = messages.iter().map(|message| Summary::of(message).bytes as u64).sum();
         if used + added + QUEUE_BYTES > self.max_bytes {
             return Err(io::Error::other(format!("the limit of {} KiB is reached", self.max_bytes >> 10)));
         }
         if let Some(stored) = self.queues.iter_mut().rfind(|stored| stored.topic == topic) {
-            return stored.queue.push(messages);
+            stored.queue.push(messages)?;
+            return Ok(FileId(stored.number));
         }
         if self.queues.len() >= self.max_topics {
             return Err(io::Error::other(format!("the limit of {} topics is reached", self.max_topics)));
@@ -74,35 +77,26 @@ impl Spool {
             .and_then(|mut queue| queue.push(messages).map(|()| queue));
         let queue = filled.inspect_err(|_| self.remove(number))?;
         self.queues.push(Stored { number, topic: topic.to_owned(), queue });
+        Ok(FileId(number))
+    }
+
+    /// The oldest message of a queue; `None` if all are damaged.
+    pub fn first(&mut self, file: FileId) -> io::Result<Option<Message>> {
+        self.find(file).map_or(Ok(None), Queue::first)
+    }
+
+    /// Removes the oldest message of a queue, and the queue if that was its last.
+    pub fn pop(&mut self, file: FileId) -> io::Result<()> {
+        let Some(queue) = self.find(file) else { return Ok(()) };
+        queue.pop()?;
+        if queue.is_empty() {
+            self.remove(file.0);
+        }
         Ok(())
     }
 
-    /// The oldest message of a topic.
-    pub fn first(&mut self, topic: &str) -> io::Result<Option<Message>> {
-        while let Some(Stored { number, queue, .. }) = self.oldest(topic) {
-            let number = *number;
-            match queue.first()? {
-                None => self.remove(number),
-                message => return Ok(message),
-            }
-        }
-        Ok(None)
-    }
-
-    /// Removes the oldest message of a topic. Returns whether the topic has more.
-    pub fn pop(&mut self, topic: &str) -> io::Result<bool> {
-        if let Some(Stored { number, queue, .. }) = self.oldest(topic) {
-            let number = *number;
-            queue.pop()?;
-            if queue.is_empty() {
-                self.remove(number);
-            }
-        }
-        Ok(self.oldest(topic).is_some())
-    }
-
-    fn oldest(&mut self, topic: &str) -> Option<&mut Stored> {
-        self.queues.iter_mut().find(|stored| stored.topic == topic)
+    fn find(&mut self, file: FileId) -> Option<&mut Queue> {
+        self.queues.iter_mut().find(|stored| stored.number == file.0).map(|stored| &mut stored.queue)
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -135,12 +129,13 @@ fn open_queue(path: &Path, max_bytes: u64) -> io::Result<(Option<Message>, Queue
 mod tests {
     use super::*;
 
-    fn push(spool: &mut Spool, topic: &str, payload: &str) -> io::Result<()> {
+    fn push(spool: &mut Spool, topic: &str, payload: &str) -> io::Result<FileId> {
         spool.push(topic, &[&Message::new(topic, payload)])
     }
 
-    fn drain(spool: &mut Spool, topic: &str) -> String {
-        let mut next = || spool.first(topic).unwrap().inspect(|_| _ = spool.pop(topic).unwrap());
+    fn drain(spool: &mut Spool, number: u64) -> String {
+        let mut next =
+            || spool.first(FileId(number)).unwrap().inspect(|_| spool.pop(FileId(number)).unwrap());
         String::from_utf8(std::iter::from_fn(&mut next).flat_map(|message| message.payload).collect())
             .unwrap()
     }
@@ -153,16 +148,16 @@ mod tests {
         for (topic, payload) in [("a", "1"), ("b", "x"), ("a", "2"), ("b", "y"), ("a", "3")] {
             push(&mut spool, topic, payload).unwrap();
         }
-        assert!(spool.pop("a").unwrap());
+        spool.pop(FileId(1)).unwrap();
         let segment = spool.path(2).join(format!("{:020}.log", 0));
         let mut bytes = fs::read(&segment).unwrap();
         bytes[10] ^= 1;
         fs::write(segment, bytes).unwrap();
 
         let mut spool = open();
-        assert_eq!(spool.topics().collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(spool.queues().collect::<Vec<_>>(), [(FileId(1), "a"), (FileId(2), "b")]);
         push(&mut spool, "a", "4").unwrap();
-        assert_eq!([drain(&mut spool, "a"), drain(&mut spool, "b")], ["234", "y"]);
+        assert_eq!([drain(&mut spool, 1), drain(&mut spool, 2)], ["234", "y"]);
         assert_eq!(fs::read_dir(&spool.directory).unwrap().count(), 0);
     }
 
@@ -174,7 +169,7 @@ mod tests {
         push(&mut spool, "a", &large).unwrap();
         assert!(push(&mut spool, "a", &large).unwrap_err().to_string().contains("64 KiB"));
         assert!(push(&mut spool, "b", "").unwrap_err().to_string().contains("1 topics"));
-        assert_eq!(drain(&mut spool, "a"), large);
+        assert_eq!(drain(&mut spool, 1), large);
         push(&mut spool, "b", &large).unwrap();
     }
 }

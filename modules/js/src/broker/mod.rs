@@ -1,4 +1,4 @@
-//! The script's session at the broker: its subscriptions, the inbox, and acknowledgements. A message is acknowledged
+//! The script's session at the broker: its subscriptions, and the shell around its [`Inbox`]. A message is acknowledged
 //! when its call has ended and the broker has everything that was published until then, or when it is set aside.
 
 #[cfg(test)]
@@ -7,6 +7,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, mem};
 
@@ -17,15 +18,16 @@ use sampan_guest::mqtt::{
     Acknowledge, Client, Delivery, Event, Message, Options, Qos, Receipt, Version, is_refusal,
 };
 use sampan_guest::net::Pollable;
+use sampan_mqtt_delivery::inbox::{
+    self, ASSUMED_WINDOW, Action, Body, Disposition, FileId, Inbox, Key, Origin, Summary,
+};
 
-use crate::inbox::{Inbox, Policy};
 use crate::node;
 use crate::spool::Spool;
 
 /// The most unacknowledged messages that a broker of MQTT 5 is asked to send.
 pub const WINDOW: NonZeroU16 = NonZeroU16::new(1024).unwrap();
-/// A broker of MQTT 3.1.1 does not tell its window. This is Mosquitto's.
-const ASSUMED_WINDOW: u64 = 20;
+
 /// The most events between two turns of the event loop.
 const BATCH: usize = 64;
 /// The most filters of earlier versions that are remembered.
@@ -49,10 +51,16 @@ pub struct Settings {
     pub filters_file: PathBuf,
     /// Where messages are set aside; `None` without a volume.
     pub spool_directory: Option<PathBuf>,
-    pub qos: Qos,
-    pub group: Option<String>,
-    pub dead_letter_topic: Option<String>,
-    pub policy: Policy,
+    pub inbox: inbox::Settings,
+}
+
+/// A call of the handlers for one message.
+pub struct Attempt {
+    key: Key,
+    topic: String,
+    /// Counted from 1.
+    number: u32,
+    is_set_aside: bool,
 }
 
 /// How an attempt has ended.
@@ -78,17 +86,16 @@ pub struct Broker {
     pub settings: Settings,
     pub inbox: Inbox<Delivery>,
     spool: Option<Spool>,
-    /// When the last attempt to set messages aside was made, if it has failed.
-    spool_failed: Option<Instant>,
+    /// Whether the last attempt to set messages aside has failed.
+    has_spool_failed: bool,
     full_since: Option<Instant>,
-    /// Whether a message of this connection has found no room, and was left unacknowledged. All later ones are too.
-    has_skipped: bool,
     /// The filters as they are subscribed, and whether the broker has granted each.
     subscriptions: Vec<(String, Grant)>,
     /// Filters of earlier versions. The client does not report when the broker has dropped one, so each start asks again.
     dropped: Vec<String>,
-    /// Of the last publication.
+    /// Of the last publication, and of the last one before a message was last finished.
     receipt: Option<Receipt>,
+    finished_receipt: Option<Receipt>,
     /// Finished messages, each with what the broker must have before its acknowledgement.
     finished: VecDeque<(Option<Receipt>, Delivery)>,
     /// Why the last connection has ended; `None` before the first has, and while one is open.
@@ -126,23 +133,26 @@ impl Broker {
         let open = |directory: PathBuf| {
             let named = format!("failed to open {}", directory.display());
             // Their entries may take about a quarter of the inbox.
-            Spool::open(directory, SPOOL_BYTES, settings.policy.max_bytes >> 10)
+            Spool::open(directory, SPOOL_BYTES, settings.inbox.policy.max_bytes >> 10)
                 .map_err(|error| io::Error::other(format!("{named}: {error}")))
         };
         let spool = settings.spool_directory.clone().map(open).transpose()?;
-        let mut inbox = Inbox::new(settings.policy, ASSUMED_WINDOW);
-        spool.iter().flat_map(Spool::topics).for_each(|topic| inbox.restore(topic, Instant::now()));
+        let mut inbox = Inbox::new(settings.inbox.policy);
+        for (file, topic) in spool.iter().flat_map(Spool::queues) {
+            inbox.restore(file, summary(topic), Disposition::Handle, Instant::now());
+        }
         Ok(Self {
             client,
             inbox,
             spool,
-            spool_failed: None,
+            has_spool_failed: false,
             full_since: None,
-            has_skipped: false,
+
             settings,
             subscriptions: Vec::new(),
             dropped,
             receipt: None,
+            finished_receipt: None,
             finished: VecDeque::new(),
             trouble: None,
             is_refused: false,
@@ -154,16 +164,11 @@ impl Broker {
     /// would repeat their retained messages.
     pub fn subscribe(&mut self, filters: &[String]) -> io::Result<()> {
         let mut old = mem::take(&mut self.subscriptions);
-        for filter in widest(filters) {
-            let filter = self
-                .settings
-                .group
-                .as_ref()
-                .map_or(filter.clone(), |group| format!("$share/{group}/{filter}"));
+        for filter in self.settings.inbox.subscriptions(filters) {
             self.dropped.retain(|other| *other != filter);
             let kept = old.iter().position(|(other, _)| *other == filter).map(|at| old.remove(at));
             if kept.is_none() {
-                self.client.subscribe(&filter, self.settings.qos)?;
+                self.client.subscribe(&filter, self.settings.inbox.qos.unwrap_or(Qos::AtLeastOnce))?;
             }
             self.subscriptions.push(kept.unwrap_or((filter, Grant::Awaited)));
         }
@@ -196,132 +201,166 @@ impl Broker {
         Ok(())
     }
 
-    /// Whether the topic is one of the script's own dead letters, for which no handler is called.
-    pub fn is_dead_letter(&self, topic: &str) -> bool {
-        let rest =
-            self.settings.dead_letter_topic.as_ref().and_then(|dead| topic.strip_prefix(dead.as_str()));
-        rest.is_some_and(|rest| rest.starts_with('/'))
-    }
-
     /// Begins an attempt for the message that has been due for longest.
-    pub fn start(&mut self, now: Instant) -> Option<Message> {
-        let topic = self.inbox.start(now)?.topic.clone();
-        match self.first(&topic) {
-            Ok(Some(message)) => return Some(message),
-            Ok(None) => _ = self.inbox.finish(&topic),
-            Err(error) => self.postpone(&topic, "read a message that was set aside", &error, now),
+    pub fn start(&mut self, now: Instant) -> Option<(Attempt, Message)> {
+        while let Some(call) = self.inbox.next_call(now) {
+            let is_set_aside = matches!(call.body, Body::Stored(_));
+            let loaded = match call.body {
+                Body::Memory(message) => Ok(Some(Arc::unwrap_or_clone(message))),
+                Body::Stored(file) => self.spool.as_mut().map_or(Ok(None), |spool| spool.first(file)),
+            };
+            match loaded {
+                Ok(Some(message)) if call.is_dead_letter => self.move_to_dead_letters(call.key, message, now),
+                Ok(Some(message)) => {
+                    let topic = message.topic.clone();
+                    let number = call.failures.saturating_add(1);
+                    return Some((Attempt { key: call.key, topic, number, is_set_aside }, message));
+                }
+                // The queue has logged its damage.
+                Ok(None) => self.finish(call.key, inbox::Outcome::Handled, now),
+                Err(error) => {
+                    error!(target: "js", "failed to read a message that was set aside: {error}");
+                    self.inbox.postpone(call.key, now + DISK_PAUSE);
+                }
+            }
         }
         None
     }
 
-    /// Ends the attempt for the first message of a topic.
-    pub fn end(&mut self, topic: &str, outcome: Outcome, now: Instant) {
-        match outcome {
-            Outcome::Handled => self.finish(topic, now),
-            Outcome::Failed(why) => self.fail(topic, &why, now),
+    /// Ends an attempt.
+    pub fn end(&mut self, attempt: &Attempt, outcome: Outcome, now: Instant) {
+        let why = match outcome {
+            Outcome::Failed(why) => why,
             // It was acknowledged, and the filter may only be mistyped.
-            Outcome::Unselected if self.inbox.first(topic).is_some_and(|entry| entry.is_set_aside()) => {
-                self.fail(topic, "no filter of the script selects this message, which was set aside", now);
+            Outcome::Unselected if attempt.is_set_aside => {
+                "no filter of the script selects this message, which was set aside".to_owned()
             }
-            Outcome::Unselected => self.finish(topic, now),
-            Outcome::Unsafe => self.inbox.postpone(topic, now + DISK_PAUSE),
-        }
-    }
-
-    /// The message of a topic whose turn it is; `None` if those that were set aside are all damaged.
-    fn first(&mut self, topic: &str) -> io::Result<Option<Message>> {
-        match (self.inbox.first(topic), &mut self.spool) {
-            (Some(entry), Some(spool)) if entry.is_set_aside() => spool.first(topic),
-            (entry, _) => Ok(entry.map(|entry| entry.message.clone())),
-        }
-    }
-
-    fn finish(&mut self, topic: &str, now: Instant) {
-        let Some(entry) = self.inbox.first(topic) else { return };
-        let is_held = entry.is_held();
-        match self.spool.as_mut().filter(|_| entry.is_set_aside()).map_or(Ok(false), |spool| spool.pop(topic))
-        {
-            Ok(true) => self.inbox.renew(topic, now),
-            Ok(false) => {
-                let delivery = self.inbox.finish(topic).filter(|_| is_held);
-                self.finished.extend(delivery.map(|delivery| (self.receipt, delivery)));
+            Outcome::Handled | Outcome::Unselected => {
+                return self.finish(attempt.key, inbox::Outcome::Handled, now);
             }
-            Err(error) => self.postpone(topic, "remove a message that was set aside", &error, now),
-        }
-    }
-
-    fn postpone(&mut self, topic: &str, action: &str, error: &io::Error, now: Instant) {
-        error!(target: "js", "{topic}: failed to {action}: {error}");
-        self.inbox.postpone(topic, now + DISK_PAUSE);
-    }
-
-    fn fail(&mut self, topic: &str, why: &str, now: Instant) {
-        let is_last = self.inbox.fail(topic, now);
-        let attempt = self.inbox.first(topic).map_or(0, |entry| entry.failures);
-        let most = self.inbox.max_attempts().map(|most| format!(" of {most}")).unwrap_or_default();
-        error!(target: "js", "the handler for {topic} failed (attempt {attempt}{most}): {why}");
-        if is_last {
-            match self.give_up(topic) {
-                Ok(()) => self.finish(topic, now),
-                Err(error) => self.postpone(topic, "store a dead letter", &error, now),
-            }
-        }
-    }
-
-    fn give_up(&mut self, topic: &str) -> io::Result<()> {
-        let Some(dead) = self.settings.dead_letter_topic.as_ref().map(|dead| format!("{dead}/{topic}"))
-        else {
-            error!(target: "js", "discarded a message from {topic}; SAMPAN_MQTT_DEAD_LETTER_TOPIC would keep it");
-            return Ok(());
+            Outcome::Unsafe => return self.inbox.postpone(attempt.key, now + DISK_PAUSE),
         };
-        let Some(Message { payload, properties, .. }) = self.first(topic)? else { return Ok(()) };
-        let mut letter = Message { properties, ..Message::new(&dead, payload) };
-        letter.properties.expiry = None;
-        self.publish(&[letter])?;
-        warn!(target: "js", "moved a message from {topic} to {dead}");
-        Ok(())
+        let Attempt { topic, number, .. } = attempt;
+        let most =
+            self.settings.inbox.policy.max_attempts.map(|most| format!(" of {most}")).unwrap_or_default();
+        error!(target: "js", "the handler for {topic} failed (attempt {number}{most}): {why}");
+        self.finish(attempt.key, inbox::Outcome::Failed, now);
     }
 
-    /// Moves the messages that hold up others to the volume, and acknowledges them.
-    fn set_aside(&mut self) {
-        let now = Instant::now();
-        if self.spool_failed.is_some_and(|at| now - at < DISK_PAUSE) {
-            return;
+    fn finish(&mut self, key: Key, outcome: inbox::Outcome, now: Instant) {
+        // A message that is only set aside must not wait for the outbox: a full broker may take that only after it.
+        if outcome == inbox::Outcome::Handled {
+            self.finished_receipt = self.receipt;
         }
-        while let Some(messages) =
-            self.inbox.blocking(GROUP_BYTES, now).filter(|_| now.elapsed() < SPOOL_TIME)
-        {
-            let Some(topic) = messages.first().map(|message| message.topic.clone()) else { return };
-            let (count, no_volume) = (messages.len(), || Err(io::Error::other("/data has no volume")));
-            if let Err(error) =
-                self.spool.as_mut().map_or_else(no_volume, |spool| spool.push(&topic, &messages))
-            {
-                if self.spool_failed.replace(now).is_none() {
+        self.inbox.finish(key, outcome, now);
+        self.act(now);
+    }
+
+    fn move_to_dead_letters(&mut self, key: Key, message: Message, now: Instant) {
+        let Message { topic, payload, mut properties, .. } = message;
+        let prefix = self.settings.inbox.dead_letter_topic.as_deref().unwrap_or_default();
+        let dead = format!("{prefix}/{topic}");
+        properties.expiry = None;
+        if let Err(error) = self.publish(&[Message { properties, ..Message::new(&dead, payload) }]) {
+            error!(target: "js", "{topic}: failed to store a dead letter: {error}");
+            return self.inbox.postpone(key, now + DISK_PAUSE);
+        }
+        warn!(target: "js", "moved a message from {topic} to {dead}");
+        self.finish(key, inbox::Outcome::Handled, now);
+    }
+
+    /// Carries out what the inbox has decided.
+    fn act(&mut self, now: Instant) {
+        while let Some(action) = self.inbox.next_action(now) {
+            match action {
+                Action::Acknowledge(_, delivery) => {
+                    self.finished.push_back((self.finished_receipt, delivery))
+                }
+                Action::Store(batch) => {
+                    self.set_aside(&batch, now);
+                    if now.elapsed() > SPOOL_TIME {
+                        return;
+                    }
+                }
+                Action::Remove(key, file) => self.remove(key, file, now),
+                Action::Discarded(topic) => {
+                    error!(target: "js", "discarded a message from {topic}; SAMPAN_MQTT_DEAD_LETTER_TOPIC would keep it");
+                }
+                Action::Dropped(_) => {
+                    self.shed += 1;
+                    if self.shed.is_power_of_two() {
+                        warn!(target: "js", "discarded {} messages of QoS 0 so far: the handlers are too slow", self.shed);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Writes one group of the oldest message's topic to the volume. The inbox asks again for the rest.
+    fn set_aside(&mut self, batch: &[(Key, Arc<Message>)], now: Instant) {
+        let topic = batch.first().map_or("", |(_, oldest)| &oldest.topic);
+        let mut keys = Vec::new();
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        for (key, message) in batch.iter().filter(|(_, message)| message.topic == topic) {
+            keys.push(*key);
+            messages.push(&**message);
+            bytes += Summary::of(message).bytes;
+            if bytes >= GROUP_BYTES {
+                break;
+            }
+        }
+        let pushed = match &mut self.spool {
+            Some(spool) => spool.push(topic, &messages),
+            None => Err(io::Error::other("/data has no volume")),
+        };
+        let had_failed = mem::replace(&mut self.has_spool_failed, pushed.is_err());
+        match pushed {
+            Ok(file) => self.inbox.stored(keys.into_iter().map(|key| (key, file))),
+            Err(error) => {
+                if !had_failed {
                     warn!(target: "js", "the messages of {topic} may hold up other topics: they cannot be set aside: {error}");
                 }
-                return;
+                self.inbox.stored([]);
+                self.inbox.store_failed(now);
             }
-            self.spool_failed = None;
-            self.inbox
-                .set_aside(&topic, count)
-                .into_iter()
-                .for_each(|delivery| self.client.acknowledge(delivery));
+        }
+    }
+
+    /// Removes the first message of a queue on the volume, and gives the next one its turn.
+    fn remove(&mut self, key: Key, file: FileId, now: Instant) {
+        let Some(spool) = &mut self.spool else { return };
+        let mut due = now;
+        if let Err(error) = spool.pop(file) {
+            error!(target: "js", "failed to remove a message that was set aside: {error}");
+            due += DISK_PAUSE;
+        }
+        if let Some((_, topic)) = spool.queues().find(|(other, _)| *other == file) {
+            self.inbox.refill(key, file, summary(topic), due);
         }
     }
 
     /// Talks to the broker until something happens, one of `others` is ready, or the time has passed.
-    pub fn wait(&mut self, time: Duration, others: &[&Pollable]) {
-        if self.has_skipped && self.inbox.has_room() && self.finished.is_empty() {
+    pub fn wait(&mut self, mut time: Duration, others: &[&Pollable]) {
+        let now = Instant::now();
+        if self.finished.is_empty() && self.inbox.wants_redelivery(Origin::Own, now) {
             self.client.reconnect();
-            self.has_skipped = false;
+            self.inbox.disconnected(Origin::Own);
         }
-        self.full_since = self.inbox.is_full().then(|| self.full_since.unwrap_or_else(Instant::now));
+        if let Some(next) = self.inbox.next_time(now) {
+            time = time.min(next - now);
+        }
+        if self.inbox.has_room() {
+            self.full_since = None;
+        } else {
+            self.full_since.get_or_insert(now);
+        }
         match self.full_since.and_then(|since| MAX_STALL.checked_sub(since.elapsed())) {
             // Calls end without the broker, since they wait only for the outbox.
             Some(left) => node::wait(time.min(left), others),
             None => self.poll(time, others),
         }
-        self.set_aside();
+        self.act(Instant::now());
     }
 
     fn poll(&mut self, mut time: Duration, others: &[&Pollable]) {
@@ -329,7 +368,7 @@ impl Broker {
             self.acknowledge();
             let Some(event) = self.client.poll_with(mem::take(&mut time), others) else { break };
             self.handle(event);
-            if self.inbox.is_full() {
+            if !self.inbox.has_room() {
                 break;
             }
         }
@@ -365,6 +404,27 @@ impl Broker {
         }
     }
 
+    fn receive(&mut self, message: Message) {
+        let now = Instant::now();
+        let had_skipped = self.inbox.has_skipped(Origin::Own);
+        if self.inbox.skips(Origin::Own, message.qos, now) {
+            if !had_skipped {
+                warn!(target: "js", "too many messages wait for their handlers; further ones stay at the broker");
+            }
+            return;
+        }
+        let token = self.client.delivery();
+        let delivery = inbox::Delivery {
+            origin: Origin::Own,
+            message,
+            id: token.packet_id(),
+            is_duplicate: token.is_duplicate(),
+            disposition: Disposition::Handle,
+            token,
+        };
+        self.inbox.receive(delivery, now);
+    }
+
     fn handle(&mut self, event: Event) {
         let address = &self.settings.options.address;
         match event {
@@ -373,15 +433,15 @@ impl Broker {
                 self.trouble = None;
                 self.is_refused = false;
                 self.inbox.window =
-                    if self.client.version() == Version::V5 { WINDOW.get().into() } else { ASSUMED_WINDOW };
-                if self.client.is_resumed() {
-                    self.inbox.forget_repeated();
+                    if self.client.version() == Version::V5 { WINDOW.get() } else { ASSUMED_WINDOW };
+                if !self.client.is_resumed() {
+                    self.inbox.session_ended(Origin::Own);
                 }
             }
             Event::Disconnected(error) => {
                 self.is_refused |= is_refusal(&error);
                 self.finished.clear();
-                self.has_skipped = false;
+                self.inbox.disconnected(Origin::Own);
                 if self.trouble.replace(error.to_string()) != self.trouble {
                     warn!(target: "js", "no connection to {address}: {error}");
                 }
@@ -390,21 +450,7 @@ impl Broker {
                 let granted = self.subscriptions.iter_mut().filter(|(other, _)| **other == filter);
                 granted.for_each(|(_, grant)| *grant = Grant::Granted);
             }
-            Event::Message(message)
-                if message.qos != Qos::AtMostOnce && (self.has_skipped || self.inbox.is_full()) =>
-            {
-                if !mem::replace(&mut self.has_skipped, true) {
-                    warn!(target: "js", "too many messages wait for their handlers; further ones stay at the broker");
-                }
-            }
-            Event::Message(message) => {
-                if self.inbox.is_full() || !self.inbox.push(message, self.client.delivery(), Instant::now()) {
-                    self.shed += 1;
-                    if self.shed.is_power_of_two() {
-                        warn!(target: "js", "discarded {} messages of QoS 0 so far: the handlers are too slow", self.shed);
-                    }
-                }
-            }
+            Event::Message(message) => self.receive(message),
             Event::Discarded(what) => {
                 error!(target: "js", "gave up {what}");
                 let refused =
@@ -415,11 +461,9 @@ impl Broker {
     }
 }
 
-/// The filters that no other one covers. A broker may send a message once for each subscription that matches.
-fn widest(filters: &[String]) -> impl Iterator<Item = &String> {
-    filters
-        .iter()
-        .filter(|filter| !filters.iter().any(|other| other != *filter && topic::covers(other, filter)))
+/// What the inbox keeps of the messages of a topic that are set aside.
+fn summary(topic: &str) -> Summary {
+    Summary::of(&Message::new(topic, []))
 }
 
 /// The filters that an earlier container has listed.

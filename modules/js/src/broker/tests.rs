@@ -1,11 +1,11 @@
-//! The choice of filters, and a session with a mock of a broker.
+//! A session with a mock of a broker.
 
 use std::fs;
 use std::io::Read as _;
 use std::io::Write as _;
 use std::net::TcpListener;
 
-use sampan_guest::mqtt::wire::{Packet, kind};
+use sampan_guest::mqtt::wire::{DUPLICATE, Packet, kind};
 
 use super::*;
 
@@ -20,8 +20,12 @@ fn serve(listener: &TcpListener) {
             input.extend(&bytes[..length]);
             while let Some(packet) = Packet::take(&mut input, 1024).unwrap() {
                 if packet.kind == kind::CONNECT {
-                    let publish =
-                        |id: u8| Packet::publish(Version::V5, &Message::new("a", [id]), id.into()).unwrap();
+                    let publish = |id: u8| {
+                        let mut packet =
+                            Packet::publish(Version::V5, &Message::new("a", [id]), id.into()).unwrap();
+                        packet.flags |= DUPLICATE;
+                        packet
+                    };
                     let packets = [Packet::new(kind::CONNACK, &[1, 0, 0])]
                         .into_iter()
                         .chain((next..=COUNT).map(publish));
@@ -41,15 +45,13 @@ fn serve(listener: &TcpListener) {
 
 fn open(listener: &TcpListener, data: &Path) -> Broker {
     let has_volume = data.join("spool").is_dir();
+    let policy = inbox::Policy { concurrency: 1, max_bytes: 1024, ..inbox::Policy::SCRIPT };
     Broker::open(Settings {
         options: Options::new(listener.local_addr().unwrap().to_string(), "rules", data.join("outbox")),
         has_session: true,
         filters_file: data.join("filters"),
         spool_directory: has_volume.then(|| data.join("spool")),
-        qos: Qos::AtLeastOnce,
-        group: None,
-        dead_letter_topic: None,
-        policy: Policy { max_attempts: None, concurrency: 1, max_bytes: 1024 },
+        inbox: inbox::Settings::read(&|_| None, policy, 1).unwrap(),
     })
     .unwrap()
 }
@@ -113,34 +115,20 @@ fn messages_that_find_no_room_come_again_in_order() {
         broker.full_since = Some(Instant::now() - 2 * MAX_STALL);
         broker.wait(Duration::from_millis(10), &[]);
     };
-    while !broker.has_skipped {
+    while !broker.inbox.has_skipped(Origin::Own) {
         turn(&mut broker);
     }
     let mut handled = Vec::new();
     while handled.last() != Some(&COUNT) {
-        if let Some(message) = broker.start(Instant::now()) {
+        if let Some((attempt, message)) = broker.start(Instant::now()) {
             handled.extend(message.payload);
-            broker.end("a", Outcome::Handled, Instant::now());
+            broker.end(&attempt, Outcome::Handled, Instant::now());
         }
         turn(&mut broker);
     }
     broker.close(Duration::from_secs(5));
     mock.join().unwrap();
     assert_eq!(handled, [1, 2, 3, 4, 5, 6]);
-}
-
-#[test]
-fn a_filter_that_another_covers_is_not_subscribed() {
-    for (filters, expected) in [
-        ("a/b a/+ a/# a", "a/#"),
-        ("a/+ a/b/c +/b", "a/+ a/b/c +/b"),
-        ("a/+/# a/#", "a/#"),
-        ("+/+ a/#", "+/+ a/#"),
-        ("# $SYS/load a/#", "# $SYS/load"),
-    ] {
-        let filters: Vec<_> = filters.split(' ').map(str::to_owned).collect();
-        assert_eq!(widest(&filters).cloned().collect::<Vec<_>>().join(" "), expected);
-    }
 }
 
 #[test]
@@ -153,7 +141,10 @@ fn a_message_that_was_set_aside_stays_when_no_filter_selects_it() {
         [(Outcome::Unselected, true), (Outcome::Handled, true), (Outcome::Handled, false)]
     {
         let mut broker = open(&listener, data.path());
-        assert_eq!(broker.start(Instant::now()).is_some(), is_left);
-        broker.end("a", outcome, Instant::now());
+        let started = broker.start(Instant::now());
+        assert_eq!(started.is_some(), is_left);
+        if let Some((attempt, _)) = started {
+            broker.end(&attempt, outcome, Instant::now());
+        }
     }
 }

@@ -1,37 +1,33 @@
-//! Connects bridges, paces them, and recovers from what remote brokers do.
+//! Connects bridges, and takes what remote brokers send. [`super::forward`] sends their messages.
 //!
-//! A bridge is a persistent session whose connection the broker opens itself. A message leaves its queue only when the
-//! remote broker has acknowledged it, or has said that its payload is invalid.
+//! A bridge is a persistent session whose connection the broker opens itself.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
+use sampan_mqtt_delivery::sender::{self, Overdue, Policy, Sender};
+use sampan_mqtt_delivery::subscriptions::{Response, Resubscribe, Step, Subscriptions, Wish};
 use sampan_mqtt_wire::server::{Options, Publish, RetainHandling, code};
-use sampan_mqtt_wire::{self as wire, Connect, Packet, Qos, Version, kind};
+use sampan_mqtt_wire::{self as wire, Capabilities, Connect, Packet, Qos, Version, kind};
 
 use super::connect::MAX_WINDOW;
-use super::connection::{Phase, Role};
+use super::connection::{Connection, Phase, Role};
 use super::metrics::Loss;
 use super::publish::RECEIVE_MAXIMUM;
-use super::state::{FOR_EVER, bridge_session_name};
+use super::state::{FOR_EVER, bridge_session_name, rejected_session_name};
 use super::{Broker, ConnectionId, Ending, earliest};
 use crate::config::{Bridge, Notifications, Rule};
 use crate::memory::{CONNECTION_BYTES, TLS_BYTES};
-use crate::message::{Message, QueueId, Sequence};
-use crate::store::{Record, Stage};
+use crate::message::{Message, QueueId};
+use crate::store::Record;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection that lasts so long, or gets an acknowledgement, resets the pause between attempts.
 const STABLE: Duration = Duration::from_secs(60);
-/// How long a refused message waits for its next attempt.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
-/// The rates for a remote broker that drops messages silently; the first is below the 100 a second of AWS IoT.
-const THROTTLES: (u32, u32) = (80, 5);
-const THROTTLE_TIME: Duration = Duration::from_hours(1);
-/// A rate is kept although timers are late by this much.
-const PACE_SLACK: Duration = Duration::from_millis(20);
+
 const ECHO_TIME: Duration = Duration::from_secs(30);
 /// After so many connections without an acknowledgement, QoS 2 is taken to be the cause.
 const QOS_2_ATTEMPTS: u32 = 3;
@@ -44,9 +40,16 @@ pub struct Dial {
     pub port: u16,
 }
 
-#[derive(Default)]
 pub struct Link {
     pub session: QueueId,
+    /// The queue of the messages that the remote broker has rejected. It exists from the first one on.
+    pub rejected: QueueId,
+    pub sender: Sender,
+    subscriptions: Subscriptions,
+    /// What the remote broker has announced last.
+    capabilities: Capabilities,
+    /// How the connection ends, if the remote broker ends it.
+    pub ending: sender::Ending,
     pub connection: Option<ConnectionId>,
     pub connections: u64,
     dial_at: Duration,
@@ -55,24 +58,19 @@ pub struct Link {
     /// The attempts since the last good connection, and how many of them were accepted but acknowledged nothing.
     failures: u32,
     fruitless: u32,
-    timeouts: u32,
+
     address: usize,
     /// Whether CONNECT has Mosquitto's mark of a bridge, and whether the remote broker has ever accepted that.
     is_private: bool,
     knows_private: bool,
     avoids_qos_2: bool,
-    is_subscribed: bool,
-    is_retain_available: bool,
+
+    pub is_retain_available: bool,
     pub(super) opened_at: Duration,
     keep_alive: Duration,
     pinged_at: Duration,
-    /// The last acknowledgement, or the first message since none was awaited.
-    progress_at: Duration,
-    has_acknowledged: bool,
-    /// A message whose acknowledgement has overtaken an older one's.
-    overtaker: Option<Sequence>,
-    next_send: Duration,
-    throttle: Option<(u32, Duration)>,
+    /// How many messages the remote broker had acknowledged before this connection.
+    acknowledged: u64,
     /// The hashes of sent messages that the remote broker will send back, with their times.
     echoes: VecDeque<(u64, Duration)>,
     /// It is set if a subscription has asked for retained messages.
@@ -82,15 +80,86 @@ pub struct Link {
 
 impl Link {
     pub fn new(bridge: &Bridge) -> Self {
-        let is_private = bridge.try_private && bridge.version == Version::V311;
-        Self { session: QueueId::of(&bridge_session_name(&bridge.name)), is_private, ..Self::default() }
+        let rate = bridge.rate.and_then(NonZeroU32::new);
+        let mut subscriptions = Subscriptions::new(Resubscribe::Shared, 1..=last_subscription_id(bridge));
+        for rule in &bridge.incoming {
+            subscriptions.set(&rule.filter, Wish::Subscribe(rule.qos));
+        }
+        Self {
+            session: QueueId::of(&bridge_session_name(&bridge.name)),
+            rejected: QueueId::of(&rejected_session_name(&bridge.name)),
+            sender: Sender::new(Policy { ack_timeout: bridge.ack_timeout, rate, ..Policy::BRIDGE }),
+            subscriptions,
+            capabilities: Capabilities::default(),
+            ending: sender::Ending::Other,
+            connection: None,
+            connections: 0,
+            dial_at: Duration::ZERO,
+            dial: None,
+            failures: 0,
+            fruitless: 0,
+            address: 0,
+            is_private: bridge.try_private && bridge.version == Version::V311,
+            knows_private: false,
+            avoids_qos_2: false,
+            is_retain_available: false,
+            opened_at: Duration::ZERO,
+            keep_alive: Duration::ZERO,
+            pinged_at: Duration::ZERO,
+            acknowledged: 0,
+            echoes: VecDeque::new(),
+            replays: None,
+            last_error: String::new(),
+        }
     }
 
-    /// The most messages a second.
-    pub fn rate(&self, bridge: &Bridge, now: Duration) -> Option<u32> {
-        let throttle = self.throttle.filter(|(_, until)| now < *until).map(|(rate, _)| rate);
-        [bridge.rate, throttle].into_iter().flatten().min()
+    /// Remembers a message that is sent, if the remote broker will send it back.
+    pub(super) fn expect_echo(&mut self, bridge: &Bridge, packet: &Publish<'_>, now: Duration) {
+        // With the mark of a bridge, or the option No Local of MQTT 5, it knows better.
+        let comes_back = !self.is_private && bridge.version == Version::V311;
+        if comes_back && bridge.incoming.iter().any(|rule| wire::topic::matches(&rule.filter, packet.topic)) {
+            if self.echoes.len() >= MAX_WINDOW {
+                self.echoes.pop_front();
+            }
+            self.echoes.push_back((fingerprint(packet), now));
+        }
     }
+
+    /// Adds the requests for subscriptions that are due to a connection's output.
+    fn subscribe(&mut self, bridge: &Bridge, connection: &mut Connection, now: Duration) -> io::Result<()> {
+        while let Some(step) = self.subscriptions.next_step(&self.capabilities, now) {
+            match step {
+                Step::Send(id, filter, qos) => {
+                    let qos = qos.unwrap_or(Qos::AtMostOnce).min(connection.max_qos);
+                    let mut packet = Packet::subscription(bridge.version, &filter, Some(qos), id)?;
+                    if bridge.version == Version::V5 {
+                        // MQTT forbids No Local for a shared subscription.
+                        let no_local = !super::is_shared(&filter);
+                        let retain_handling = RetainHandling::IfNew;
+                        packet = packet.with_options(Options {
+                            qos,
+                            no_local,
+                            retain_as_published: true,
+                            retain_handling,
+                        });
+                    }
+                    connection.output.extend(packet.encode());
+                }
+                Step::Unsupported(filter, feature) => {
+                    log::error!(
+                        "bridge {}: the remote broker has no {feature}, which {filter:?} needs",
+                        bridge.name
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The packet identifiers up to this one are those of a bridge's subscriptions.
+pub(super) fn last_subscription_id(bridge: &Bridge) -> u16 {
+    bridge.incoming.len().clamp(1, usize::from(u16::MAX / 2)) as u16
 }
 
 fn fingerprint(packet: &Publish<'_>) -> u64 {
@@ -123,7 +192,7 @@ impl From<io::Error> for Ending {
 }
 
 impl Broker {
-    fn link(&mut self, index: usize) -> Option<(&mut Link, &Bridge)> {
+    pub(super) fn link(&mut self, index: usize) -> Option<(&mut Link, &Bridge)> {
         self.bridges.get_mut(index).zip(self.config.bridges.get(index))
     }
 
@@ -132,11 +201,10 @@ impl Broker {
         self.bridges.iter_mut().find_map(|link| link.dial.take())
     }
 
-    /// Connects, pings, or gives up waiting for an acknowledgement, when it is time.
+    /// Connects, subscribes, pings, or gives up waiting for an acknowledgement, when it is time.
     pub(super) fn check_bridge(&mut self, index: usize) {
-        let (now, Some((link, bridge))) =
-            (self.state.now, self.bridges.get_mut(index).zip(self.config.bridges.get(index)))
-        else {
+        let now = self.state.now;
+        let Some((link, bridge)) = self.bridges.get_mut(index).zip(self.config.bridges.get(index)) else {
             return;
         };
         let Some((id, connection)) =
@@ -151,32 +219,34 @@ impl Broker {
         if connection.phase != Phase::Open {
             return;
         }
-        let timeout = bridge.ack_timeout * (1 << link.timeouts.min(4));
-        let (is_waiting, halfway) = (!connection.in_flight.is_empty(), link.progress_at + timeout / 2);
-        // The response to a ping shows whether the link or the remote broker is at fault.
-        if link.pinged_at + link.keep_alive <= now
-            || (is_waiting && halfway <= now && link.pinged_at < halfway)
-        {
-            connection.output.extend(Packet::new(kind::PINGREQ, &[]).encode());
-            link.pinged_at = now;
+        if let Err(error) = link.subscribe(bridge, connection, now) {
+            return self.close(id, error.into());
         }
-        earliest(&mut self.timer, link.pinged_at + link.keep_alive);
-        if is_waiting && now < link.progress_at + timeout {
-            earliest(&mut self.timer, if now < halfway { halfway } else { link.progress_at + timeout });
-        } else if is_waiting {
-            let mut why = format!("a message was not acknowledged within {} s", timeout.as_secs());
-            if link.overtaker.is_some() || connection.heard_at >= halfway {
-                let rate = link
-                    .rate(bridge, now)
-                    .map_or(THROTTLES.0, |rate| (rate / 2).clamp(THROTTLES.1, THROTTLES.0));
-                link.throttle = Some((rate, now + THROTTLE_TIME));
+        link.sender.heard(connection.heard_at);
+        let overdue = link.sender.check(now);
+        if let Some(Overdue::Dropped | Overdue::Silent) = overdue {
+            let mut why = "a message was not acknowledged in time".to_owned();
+            if let (Some(Overdue::Dropped), Some(rate)) = (overdue, link.sender.rate(now)) {
                 why += &format!(
                     "; the remote broker may limit the rate, so it gets {rate} messages a second for an hour"
                 );
-            } else {
-                link.timeouts += 1;
             }
-            self.close(id, Ending(code::UNSPECIFIED_ERROR, why));
+            return self.close(id, Ending(code::UNSPECIFIED_ERROR, why));
+        }
+        if overdue == Some(Overdue::Ping) || link.pinged_at + link.keep_alive <= now {
+            connection.output.extend(Packet::new(kind::PINGREQ, &[]).encode());
+            link.pinged_at = now;
+            link.sender.pinged(now);
+        }
+        earliest(&mut self.timer, link.pinged_at + link.keep_alive);
+        self.watch_bridge(index);
+    }
+
+    /// Sets the timer for [`Self::check_bridge`], after a change of what the bridge waits for.
+    pub(super) fn watch_bridge(&mut self, index: usize) {
+        let Some(link) = self.bridges.get(index) else { return };
+        for time in [link.sender.next_time(), link.subscriptions.next_time()].into_iter().flatten() {
+            earliest(&mut self.timer, time);
         }
     }
 
@@ -189,20 +259,23 @@ impl Broker {
         };
         let packet = connect_packet(bridge, max_packet_bytes);
         let packet = packet.map(|packet| if link.is_private { packet.with_bridge_flag() } else { packet });
-        let (version, session, is_first) =
-            (bridge.version, link.session, link.connections == 0 && link.failures == 0);
+        let version = bridge.version;
+        let session = link.session;
+        let is_first = link.connections == 0 && link.failures == 0;
         let bytes = CONNECTION_BYTES + if bridge.tls.is_on() { TLS_BYTES } else { 0 };
         let id = self.add_connection(Role::Bridge(index), format!("{host}:{port}"), CONNECT_TIMEOUT, bytes);
         if let Some((link, _)) = self.link(index) {
-            (link.connection, link.dial) = (Some(id), Some(Dial { id, bridge: index, host, port }));
+            link.connection = Some(id);
+            link.dial = Some(Dial { id, bridge: index, host, port });
         }
         if is_first {
             self.notify(index, "0");
         }
         match (packet, self.connections.get_mut(&id)) {
             (Ok(packet), Some(connection)) => {
-                (connection.output, connection.version, connection.session) =
-                    (packet.encode(), version, session)
+                connection.output = packet.encode();
+                connection.version = version;
+                connection.session = session;
             }
             (Err(error), _) => self.close(id, error.into()),
             _ => {}
@@ -216,7 +289,8 @@ impl Broker {
         index: usize,
         packet: &Packet,
     ) -> Result<(), Ending> {
-        let (now, connection) = (self.state.now, self.connections.get_mut(&id).ok_or_else(Ending::gone)?);
+        let now = self.state.now;
+        let connection = self.connections.get_mut(&id).ok_or_else(Ending::gone)?;
         let (link, bridge) =
             self.bridges.get_mut(index).zip(self.config.bridges.get(index)).ok_or_else(Ending::gone)?;
         if packet.kind != kind::CONNACK {
@@ -225,38 +299,30 @@ impl Broker {
         let refused_mark =
             link.is_private && matches!(packet.connection_code(), Some(1 | code::UNSUPPORTED_VERSION));
         // Any other response shows that the mark is understood.
-        (link.is_private, link.knows_private) = (link.is_private && !refused_mark, true);
+        link.is_private &= !refused_mark;
+        link.knows_private = true;
         let (is_present, limits) = packet.acceptance(bridge.version)?;
         let seconds = limits.keep_alive.filter(|seconds| *seconds > 0).unwrap_or(bridge.keep_alive);
         link.keep_alive = Duration::from_secs(seconds.into());
-        (link.opened_at, link.pinged_at, link.progress_at, link.is_retain_available) =
-            (now, now, now, limits.retain);
-        (link.has_acknowledged, link.overtaker, link.connections) = (false, None, link.connections + 1);
+        link.opened_at = now;
+        link.pinged_at = now;
+        link.is_retain_available = limits.retain;
+        link.capabilities = packet.capabilities(bridge.version).unwrap_or_default();
+        link.acknowledged = link.sender.acknowledged;
+        link.connections += 1;
         link.avoids_qos_2 |= link.fruitless >= QOS_2_ATTEMPTS;
-        (connection.phase, connection.heard_at, connection.patience) =
-            (Phase::Open, now, Some(2 * link.keep_alive));
+        connection.phase = Phase::Open;
+        connection.heard_at = now;
+        connection.patience = Some(2 * link.keep_alive);
         connection.window = usize::from(limits.in_flight.min(self.config.max_in_flight)).min(MAX_WINDOW);
-        connection.max_packet_bytes =
-            limits.packet_bytes.min(bridge.max_packet_bytes.unwrap_or(u32::MAX)) as usize;
+        connection.max_packet_bytes = limits.packet_bytes as usize;
         connection.max_qos = if link.avoids_qos_2 { limits.qos.min(Qos::AtLeastOnce) } else { limits.qos };
-        if !(is_present && link.is_subscribed) {
-            link.is_subscribed = bridge.incoming.is_empty();
+        if !(is_present && link.subscriptions.is_settled()) {
+            // In a session that it still has, a broker of MQTT 5 repeats no retained messages.
             link.replays = (!is_present || bridge.version == Version::V311).then(Default::default);
-            for (rule, packet_id) in bridge.incoming.iter().zip(1..) {
-                let (qos, no_local) = (rule.qos.min(connection.max_qos), !super::is_shared(&rule.filter));
-                let options = Options {
-                    qos,
-                    no_local,
-                    retain_as_published: true,
-                    retain_handling: RetainHandling::IfNew,
-                };
-                let packet = Packet::subscription(bridge.version, &rule.filter, Some(qos), packet_id)?;
-                connection.output.extend(
-                    if bridge.version == Version::V5 { packet.with_options(options) } else { packet }
-                        .encode(),
-                );
-            }
         }
+        link.subscriptions.connected(is_present);
+        link.subscribe(bridge, connection, now)?;
         if bridge.notifies_remotely() {
             let retain = limits.retain && bridge.outgoing_retain;
             let state = wire::Message {
@@ -270,9 +336,7 @@ impl Broker {
         let key = link.session;
         let session = self.state.sessions.get_mut(&key).ok_or_else(Ending::gone)?;
         session.connection = Some(id);
-        // The identifiers of the bridge's own SUBSCRIBE packets are low.
-        session.last_id =
-            session.last_id.clamp(bridge.incoming.len() as u16, u16::MAX - 2 * MAX_WINDOW as u16);
+
         if !is_present {
             // A remote broker that has lost the session uses its identifiers anew.
             std::mem::take(&mut session.receipts)
@@ -293,24 +357,26 @@ impl Broker {
         version: Version,
         packet: &Packet,
     ) -> Result<(), Ending> {
+        let now = self.state.now;
         let (link, bridge) = self.link(index).ok_or_else(Ending::gone)?;
         match (packet.kind, packet.acknowledgement(version)) {
-            (kind::PINGRESP, _) => {}
+            (kind::PINGRESP, _) => link.sender.ponged(now),
             (kind::SUBACK, Some((id, reason))) => {
-                let rule = usize::from(id).checked_sub(1).and_then(|index| bridge.incoming.get(index));
-                link.is_subscribed = reason < code::UNSPECIFIED_ERROR && (id == 1 || link.is_subscribed);
-                if let Some(rule) = rule.filter(|_| reason >= code::UNSPECIFIED_ERROR) {
-                    log::error!(
-                        "bridge {}: the subscription {:?} was refused: {}",
-                        bridge.name,
-                        rule.filter,
-                        wire::reason(reason)
-                    );
+                if let Some(Response::Refused { filter, is_repeated: false }) =
+                    link.subscriptions.respond(id, reason, now)
+                {
+                    let why = wire::reason(reason);
+                    log::error!("bridge {}: the subscription {filter:?} was refused: {why}", bridge.name);
                 }
             }
-            (kind::DISCONNECT, _) => return Err(packet.disconnection().1.into()),
+            (kind::DISCONNECT, _) => {
+                let (reason, error) = packet.disconnection();
+                link.ending = sender::Ending::Dismissed(reason);
+                return Err(error.into());
+            }
             _ => return Err(wire::malformed().into()),
         }
+        self.watch_bridge(index);
         Ok(())
     }
 
@@ -331,20 +397,27 @@ impl Broker {
     }
 
     pub(super) fn bridge_lost(&mut self, id: ConnectionId, index: usize, phase: Phase, why: &str) {
-        let (now, random) = (self.state.now, self.next_random());
+        let now = self.state.now;
+        let random = self.next_random();
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        let (peer, had_messages) = (connection.peer.clone(), !connection.in_flight.is_empty());
+        let peer = connection.peer.clone();
+        let had_messages = !connection.in_flight.is_empty();
         let was_sent = std::mem::take(&mut connection.output).is_empty();
         let Some((link, bridge)) = self.bridges.get_mut(index).zip(self.config.bridges.get(index)) else {
             return;
         };
         let was_open = phase == Phase::Open;
-        if was_open && (link.has_acknowledged || (!had_messages && now >= link.opened_at + STABLE)) {
-            (link.failures, link.fruitless, link.address) = (0, 0, 0);
+        link.sender.disconnected(link.ending, now);
+        link.ending = sender::Ending::Other;
+        let has_acknowledged = link.sender.acknowledged > link.acknowledged;
+        if was_open && (has_acknowledged || (!had_messages && now >= link.opened_at + STABLE)) {
+            link.failures = 0;
+            link.fruitless = 0;
+            link.address = 0;
             link.last_error.clear();
         } else {
-            (link.fruitless, link.address) =
-                (link.fruitless + u32::from(was_open && had_messages), link.address + 1);
+            link.fruitless += u32::from(was_open && had_messages);
+            link.address += 1;
         }
         // Some brokers close the connection without a response when they see the mark.
         if !was_open
@@ -357,9 +430,12 @@ impl Broker {
         }
         let (first, longest) = bridge.restart;
         let pause = (first * (1 << link.failures.min(12))).min(longest);
+        // Up to a quarter less, so that the sites of a restarted broker do not all return at once.
         let pause = (pause - pause / 1024 * (random % 256) as u32).max(first);
-        (link.connection, link.dial, link.dial_at, link.failures) =
-            (None, None, now + pause, link.failures + 1);
+        link.connection = None;
+        link.dial = None;
+        link.dial_at = now + pause;
+        link.failures += 1;
         earliest(&mut self.timer, link.dial_at);
         if link.last_error != why {
             let waiting = self.log.backlog(link.session).messages;
@@ -376,13 +452,12 @@ impl Broker {
     }
 
     fn notify(&mut self, index: usize, state: &str) {
-        let Some((link, bridge)) =
-            self.link(index).filter(|(_, bridge)| bridge.notifications != Notifications::Off)
-        else {
+        let Some((link, bridge)) = self.link(index) else { return };
+        if bridge.notifications == Notifications::Off {
             return;
-        };
-        let (message, session) =
-            (Message::status(bridge.state_topic(), state.to_owned(), Qos::AtLeastOnce), link.session);
+        }
+        let message = Message::status(bridge.state_topic(), state.to_owned(), Qos::AtLeastOnce);
+        let session = link.session;
         self.route_regardless(message, Some(session));
     }
 
@@ -396,105 +471,11 @@ impl Broker {
             link.echoes.remove(position);
             return None;
         }
-        let (topic, session) = (Rule::map(&bridge.incoming, packet.topic), link.session);
+        let topic = Rule::map(&bridge.incoming, packet.topic);
+        let session = link.session;
         if topic.is_none() {
             self.count_loss(Loss::NoRule, session, 1);
         }
         topic
-    }
-
-    /// The remote topic of a message, whose flag RETAIN is cleared if the remote broker must not get it.
-    pub(super) fn outgoing_topic(&mut self, index: usize, packet: &mut Publish<'_>) -> Option<String> {
-        let (link, bridge) = self.link(index)?;
-        packet.retain &= bridge.outgoing_retain && link.is_retain_available;
-        Rule::map(&bridge.outgoing, packet.topic)
-    }
-
-    /// Whether a message without a remote topic stays in the queue, which is then reported.
-    pub(super) fn keeps_unselected(&mut self, index: usize, topic: &str) -> bool {
-        let Some(bridge) = self.config.bridges.get(index) else { return false };
-        let is_kept = !bridge.drop_unselected
-            && !bridge.outgoing.iter().any(|rule| wire::topic::matches(&rule.filter, topic));
-        if is_kept {
-            self.counters.keep_unselected(self.state.now, &bridge.name, topic);
-        }
-        is_kept
-    }
-
-    /// A bridge keeps its rate, and sends nothing new after a message that the remote broker seems to have dropped.
-    pub(super) fn bridge_may_send(&mut self, index: usize, qos: Qos) -> bool {
-        let Some(link) = self.bridges.get(index) else { return false };
-        if link.next_send > self.state.now {
-            earliest(&mut self.retry, link.next_send);
-            return false;
-        }
-        // The overtaken message may have left a full log, and its acknowledgement then clears nothing.
-        let is_waiting =
-            |id| self.connections.get(&id).is_some_and(|connection| !connection.in_flight.is_empty());
-        qos == Qos::AtMostOnce || link.overtaker.is_none() || !link.connection.is_some_and(is_waiting)
-    }
-
-    pub(super) fn bridge_sends(&mut self, index: usize, packet: &Publish<'_>) {
-        let (now, Some((link, bridge))) =
-            (self.state.now, self.bridges.get_mut(index).zip(self.config.bridges.get(index)))
-        else {
-            return;
-        };
-        if let Some(rate) = link.rate(bridge, now) {
-            link.next_send =
-                link.next_send.max(now.saturating_sub(PACE_SLACK)) + Duration::from_secs(1) / rate;
-        }
-        if link
-            .connection
-            .and_then(|id| self.connections.get(&id))
-            .is_some_and(|connection| connection.in_flight.is_empty())
-        {
-            link.progress_at = now;
-            earliest(&mut self.timer, now + bridge.ack_timeout / 2);
-        }
-        let comes_back = !link.is_private && bridge.version == Version::V311;
-        if comes_back && bridge.incoming.iter().any(|rule| wire::topic::matches(&rule.filter, packet.topic)) {
-            link.echoes.drain(..usize::from(link.echoes.len() >= MAX_WINDOW));
-            link.echoes.push_back((fingerprint(packet), now));
-        }
-    }
-
-    /// Notes the acknowledgement of the taken message at `position`, and returns whether the bridge is done with it.
-    pub(super) fn bridge_acknowledged(&mut self, index: usize, position: usize, reason: u8) -> bool {
-        let (now, Some((link, bridge))) =
-            (self.state.now, self.bridges.get_mut(index).zip(self.config.bridges.get(index)))
-        else {
-            return true;
-        };
-        let Some(queue) = self.state.queues.get_mut(&link.session) else { return true };
-        let Some(sequence) = queue.taken.get(position).map(|taken| taken.flight.sequence) else {
-            return true;
-        };
-        (link.progress_at, link.has_acknowledged, link.timeouts) = (now, true, 0);
-        let newest = link.overtaker.map_or(sequence, |other| other.max(sequence));
-        let mut others =
-            queue.taken.iter().zip(0..).filter(|(_, other)| *other != position).map(|(taken, _)| taken);
-        let is_overtaken = others.any(|taken| {
-            taken.holder.is_some() && taken.flight.stage == Stage::Published && taken.flight.sequence < newest
-        });
-        link.overtaker = is_overtaken.then_some(newest);
-        let session = link.session;
-        match (reason, queue.taken.get_mut(position)) {
-            (..code::UNSPECIFIED_ERROR, _) | (_, None) => true,
-            (code::PAYLOAD_FORMAT_INVALID, _) => {
-                self.count_loss(Loss::Invalid, session, 1);
-                true
-            }
-            (_, Some(taken)) => {
-                (taken.holder, taken.not_before) = (None, now + REFUSAL_PAUSE);
-                // These concern one topic, and a wrong prefix may be the cause. After anything else, all messages wait.
-                if !matches!(reason, code::NOT_AUTHORIZED | code::TOPIC_NAME_INVALID) {
-                    link.next_send = taken.not_before;
-                }
-                self.counters.refused_remotely(now, &bridge.name, reason);
-                self.ready.insert(session);
-                false
-            }
-        }
     }
 }

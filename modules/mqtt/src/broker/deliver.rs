@@ -10,8 +10,10 @@ use std::time::Duration;
 use sampan_mqtt_wire::server::{self, Publish, code};
 use sampan_mqtt_wire::{Qos, kind, topic};
 
+use super::bridge::last_subscription_id;
 use super::connect::MAX_WINDOW;
 use super::connection::{Connection, OUTPUT_BYTES, Phase, Role};
+use super::forward::Candidate;
 use super::metrics::Loss;
 use super::queue::{Entry, Source, Taken};
 use super::{Broker, ConnectionId, Ending, earliest};
@@ -25,17 +27,17 @@ const SMALL_BYTES: usize = 1 << 10;
 const SURE_WINDOW: usize = 20;
 const MAX_ALIAS_BYTES: usize = 128;
 const READ_RETRY: Duration = Duration::from_secs(1);
-/// How often a message that a bridge cannot send is looked at, and so reported, again.
-const KEPT_RETRY: Duration = Duration::from_hours(1);
 
 /// What became of a message that was offered to the receivers of its queue.
-enum Offer {
+pub(super) enum Offer {
     Blocked,
     /// It was sent with QoS 0, or dropped.
     Done,
     Sent(ConnectionId, u16),
-    /// No line `topic` of its bridge selects it. It waits with this identifier, and later messages pass it.
-    Kept(u16),
+    /// A bridge cannot send it now. It waits with this identifier until this time, and later messages pass it.
+    Kept(u16, Duration),
+    /// The same for one that is done with this commit, which has its copy in another queue.
+    Copied(u16, u64),
 }
 
 /// The queue cannot go on now.
@@ -53,6 +55,10 @@ impl Broker {
 
     /// Sends what a queue can send now.
     pub(super) fn pump(&mut self, id: QueueId) {
+        // The messages that a bridge has set aside are older than those in its own queue.
+        if let Some(link) = self.bridges.iter().find(|link| link.session == id) {
+            self.pump(link.rejected);
+        }
         if self.receivers(id).next().is_some() && self.resend(id).and_then(|()| self.send_new(id)).is_err() {
             self.blocked.insert(id);
         }
@@ -69,12 +75,15 @@ impl Broker {
     }
 
     fn has_window(&self, connection: &Connection) -> bool {
-        let (count, budget) = (connection.in_flight.len(), &self.state.memory.messages);
+        let count = connection.in_flight.len();
+        let budget = &self.state.memory.messages;
         count < connection.window && (count < SURE_WINDOW || budget.has(budget.limit() / 2))
     }
 
     fn has_output_room(&self, connection: &Connection, bytes: usize) -> bool {
-        let (own, all, limit) = (connection.output.len(), self.output_bytes, self.state.memory.buffer_bytes);
+        let own = connection.output.len();
+        let all = self.output_bytes;
+        let limit = self.state.memory.buffer_bytes;
         // Slow clients can use up the common part, but not the others' shares, or the room for their first message.
         let is_within_share = own + bytes <= limit / 6 / self.connections.len().max(1);
         let is_first = own == 0 && (bytes <= SMALL_BYTES || all < limit / 4);
@@ -83,7 +92,8 @@ impl Broker {
 
     /// Sends again what was in flight on a connection that has ended.
     fn resend(&mut self, id: QueueId) -> Result<(), Blocked> {
-        let (now, mut index) = (self.state.now, 0);
+        let now = self.state.now;
+        let mut index = 0;
         while let Some(queue) = self.state.queues.get(&id)
             && let Some(taken) = queue.taken.get(index)
         {
@@ -91,15 +101,23 @@ impl Broker {
             if taken.holder.is_some() {
                 continue;
             }
+            if let Some(commit) = taken.copied_in {
+                if self.log.commits() >= commit {
+                    index -= 1;
+                    self.finish(id, index);
+                }
+                continue;
+            }
             if taken.not_before > now {
                 earliest(&mut self.retry, taken.not_before);
                 self.blocked.insert(id);
                 continue;
             }
+            let flight = taken.flight;
             // Only a session knows the former identifier.
-            let (flight, former) = (taken.flight, queue.filter.is_none().then_some(taken.flight.id));
+            let former = queue.filter.is_none().then_some(flight.id);
             let offer = match &taken.source {
-                Source::Delivered => self.resend_release(id, flight.id),
+                Source::Delivered => self.resend_release(id, flight),
                 Source::Memory(entry) => {
                     self.offer(id, &entry.message.clone(), &entry.target.clone(), former)
                 }
@@ -114,9 +132,11 @@ impl Broker {
             };
             match (offer, self.state.queues.get_mut(&id).and_then(|queue| queue.taken.get_mut(index - 1))) {
                 (Offer::Sent(holder, packet), Some(taken)) => {
-                    (taken.holder, taken.flight.id) = (Some(holder), packet)
+                    taken.holder = Some(holder);
+                    taken.flight.id = packet;
                 }
-                (Offer::Kept(_), Some(taken)) => taken.not_before = now + KEPT_RETRY,
+                (Offer::Kept(_, until), Some(taken)) => taken.not_before = until,
+                (Offer::Copied(_, commit), Some(taken)) => taken.copied_in = Some(commit),
                 (Offer::Done, _) => {
                     index -= 1;
                     self.finish(id, index);
@@ -127,7 +147,8 @@ impl Broker {
         Ok(())
     }
 
-    fn resend_release(&mut self, id: QueueId, packet: u16) -> Offer {
+    fn resend_release(&mut self, id: QueueId, flight: InFlight) -> Offer {
+        let packet = flight.id;
         let Some(holder) = self.receivers(id).next().map(|(holder, _)| holder) else { return Offer::Blocked };
         let Some(connection) = self.connections.get_mut(&holder) else { return Offer::Blocked };
         server::acknowledgement(
@@ -138,6 +159,12 @@ impl Broker {
             code::SUCCESS,
         );
         connection.in_flight.insert(packet, id);
+        if let Role::Bridge(index) = connection.role
+            && let Some(link) = self.bridges.get_mut(index)
+        {
+            link.sender.sent_release(flight.sequence, packet, self.state.now);
+            self.watch_bridge(index);
+        }
         Offer::Sent(holder, packet)
     }
 
@@ -163,7 +190,7 @@ impl Broker {
             };
             self.send_from_memory(id, message.sequence)?;
             let offer = self.offer(id, &message, &target, None);
-            let (Offer::Sent(..) | Offer::Kept(_) | Offer::Done, Some(queue)) =
+            let (Offer::Sent(..) | Offer::Kept(..) | Offer::Copied(..) | Offer::Done, Some(queue)) =
                 (&offer, self.state.queues.get_mut(&id))
             else {
                 break Err(Blocked);
@@ -178,9 +205,11 @@ impl Broker {
         };
         // Messages of QoS 0 may pass a backlog that waits for acknowledgements. Retained ones would then come too early.
         let has_backlog = from_log.is_err() && self.log.backlog(id).messages > 0;
-        let replay =
-            self.state.queues.get(&id).and_then(|queue| queue.replays.front()).filter(|_| has_backlog);
-        self.send_from_memory(id, replay.map_or(Sequence::MAX, |replay| replay.sequence)).and(from_log)
+        let before = match self.state.queues.get(&id).and_then(|queue| queue.replays.front()) {
+            Some(replay) if has_backlog => replay.sequence,
+            _ => Sequence::MAX,
+        };
+        self.send_from_memory(id, before).and(from_log)
     }
 
     /// Sends the messages in memory and the retained ones that are older than `before`.
@@ -256,14 +285,18 @@ impl Broker {
     }
 
     fn note_sent(&mut self, id: QueueId, offer: &Offer, sequence: Sequence, source: Source) {
-        let (holder, packet, not_before) = match *offer {
-            Offer::Sent(holder, packet) => (Some(holder), packet, Duration::ZERO),
-            Offer::Kept(packet) => (None, packet, self.state.now + KEPT_RETRY),
-            Offer::Blocked | Offer::Done => return,
+        let (Offer::Sent(_, packet) | Offer::Kept(packet, _) | Offer::Copied(packet, _)) = *offer else {
+            return;
         };
+        let mut taken = Taken::new(InFlight { sequence, id: packet, stage: Stage::Published }, source);
+        match *offer {
+            Offer::Sent(holder, _) => taken.holder = Some(holder),
+            Offer::Kept(_, until) => taken.not_before = until,
+            Offer::Copied(_, commit) => taken.copied_in = Some(commit),
+            Offer::Blocked | Offer::Done => {}
+        }
         if let Some(queue) = self.state.queues.get_mut(&id) {
-            let flight = InFlight { sequence, id: packet, stage: Stage::Published };
-            queue.taken.push_back(Taken { flight, source, holder, not_before });
+            queue.taken.push_back(taken);
         }
     }
 
@@ -285,37 +318,22 @@ impl Broker {
         else {
             return Offer::Blocked;
         };
-        let remote_topic;
-        if let Role::Bridge(index) = role {
-            if !self.bridge_may_send(index, packet.qos) {
-                return Offer::Blocked;
-            }
-            let Some(name) = self.outgoing_topic(index, &mut packet) else {
-                if message.has_expired(self.unix_time) {
-                    self.count_loss(Loss::Expired, id, 1);
-                    return Offer::Done;
-                }
-                if self.keeps_unselected(index, &message.topic) {
-                    return Offer::Kept(former.unwrap_or_else(|| self.next_packet_id(holder, session)));
-                }
-                self.count_loss(Loss::NoRule, id, 1);
-                return Offer::Done;
-            };
-            remote_topic = name;
-            packet.topic = &remote_topic;
+        if let Role::Bridge(bridge) = role {
+            return self.forward(&Candidate { bridge, holder, queue: id, message, target, former }, packet);
         }
         if packet.size(version) > max_packet_bytes {
             self.count_loss(Loss::TooLarge, id, 1);
             return Offer::Done;
         }
-        if let Role::Bridge(index) = role {
-            self.bridge_sends(index, &packet);
-        }
+
         if packet.qos != Qos::AtMostOnce {
-            (packet.id, packet.duplicate) =
-                (former.unwrap_or_else(|| self.next_packet_id(holder, session)), former.is_some());
+            packet.id = former.unwrap_or_else(|| self.next_packet_id(holder));
+            packet.duplicate = former.is_some();
         }
-        if let Some(queue) = self.state.queues.get_mut(&id).filter(|_| id != session) {
+        // The member of a group that gets a message has its next turn after all others.
+        if id != session
+            && let Some(queue) = self.state.queues.get_mut(&id)
+        {
             queue.members.retain(|member| *member != session);
             queue.members.push_back(session);
         }
@@ -357,32 +375,40 @@ impl Broker {
                 return Some((holder, packet));
             }
         }
-        too_small.filter(|_| all_too_small)
+        if all_too_small { too_small } else { None }
     }
 
-    fn next_packet_id(&mut self, holder: ConnectionId, key: QueueId) -> u16 {
-        let (Some(session), Some(connection)) =
-            (self.state.sessions.get_mut(&key), self.connections.get(&holder))
-        else {
-            return 1;
-        };
-        let own = self.state.queues.get(&key).into_iter().flat_map(|queue| &queue.taken);
+    /// An identifier that no message has that is in flight on a connection, or waits to be sent again on it.
+    pub(super) fn next_packet_id(&mut self, holder: ConnectionId) -> u16 {
+        let Some(connection) = self.connections.get(&holder) else { return 1 };
+        let Some(session) = self.state.sessions.get_mut(&connection.session) else { return 1 };
+        let mut first_id = 1;
+        let mut rejected = None;
+        if let Role::Bridge(index) = connection.role {
+            first_id += self.config.bridges.get(index).map_or(0, last_subscription_id);
+            rejected = self.bridges.get(index).map(|link| link.rejected);
+        }
+        let queues =
+            [connection.session].into_iter().chain(rejected).filter_map(|id| self.state.queues.get(&id));
+        let waiting = queues.flat_map(|queue| &queue.taken);
         loop {
-            session.last_id = session.last_id.checked_add(1).unwrap_or(1);
+            session.last_id = session.last_id.wrapping_add(1).max(first_id);
             let id = session.last_id;
-            if !connection.in_flight.contains_key(&id) && !own.clone().any(|taken| taken.flight.id == id) {
+            if !connection.in_flight.contains_key(&id) && !waiting.clone().any(|taken| taken.flight.id == id)
+            {
                 return id;
             }
         }
     }
 
-    fn write(&mut self, holder: ConnectionId, queue: QueueId, mut packet: Publish<'_>) -> Offer {
+    pub(super) fn write(&mut self, holder: ConnectionId, queue: QueueId, mut packet: Publish<'_>) -> Offer {
         let Some(connection) = self.connections.get_mut(&holder) else { return Offer::Blocked };
         let aliases = &mut connection.aliases_out;
         // The property takes three bytes, and may lengthen two lengths.
         if connection.max_aliases > 0 && packet.size(connection.version) + 5 <= connection.max_packet_bytes {
             if let Some(index) = aliases.iter().position(|topic| topic == packet.topic) {
-                (packet.alias, packet.topic) = (Some(index as u16 + 1), "");
+                packet.alias = Some(index as u16 + 1);
+                packet.topic = "";
             } else if aliases.len() < connection.max_aliases && packet.topic.len() <= MAX_ALIAS_BYTES {
                 aliases.push(packet.topic.to_owned());
                 packet.alias = Some(aliases.len() as u16);
@@ -412,8 +438,9 @@ impl Broker {
     ) -> Result<(), Ending> {
         self.has_progress = true;
         let connection = self.connections.get_mut(&holder).ok_or_else(Ending::gone)?;
-        let (role, version, goes_on) =
-            (connection.role, connection.version, kind == kind::PUBREC && reason < code::UNSPECIFIED_ERROR);
+        let role = connection.role;
+        let version = connection.version;
+        let goes_on = kind == kind::PUBREC && reason < code::UNSPECIFIED_ERROR;
         let found = connection.in_flight.get(&packet).and_then(|id| {
             let is_it = |taken: &Taken| taken.holder == Some(holder) && taken.flight.id == packet;
             Some((*id, self.state.queues.get(id)?.taken.iter().position(is_it)?))
@@ -425,14 +452,16 @@ impl Broker {
         if !goes_on || found.is_none() {
             connection.in_flight.remove(&packet);
         }
+        let is_refused = match role {
+            Role::Bridge(bridge) => self.bridge_acknowledged(bridge, kind, packet, reason),
+            Role::Client(_) => false,
+        };
         let Some((id, index)) = found else { return Ok(()) };
-        if let Role::Bridge(bridge) = role
-            && !self.bridge_acknowledged(
-                bridge,
-                index,
-                if kind == kind::PUBCOMP { code::SUCCESS } else { reason },
-            )
-        {
+        if is_refused {
+            if let Some(taken) = self.state.queues.get_mut(&id).and_then(|queue| queue.taken.get_mut(index)) {
+                taken.holder = None;
+            }
+            self.ready.insert(id);
             return Ok(());
         }
         if !goes_on {

@@ -35,7 +35,7 @@ pub enum Loss {
 const LOSSES: [(Loss, &str, &str); 10] = [
     (Loss::Denied, "denied", "the topic is not allowed"),
     (Loss::Expired, "expired", "their expiry interval has passed"),
-    (Loss::Invalid, "invalid", "the remote broker calls their payload invalid"),
+    (Loss::Invalid, "invalid", "the remote broker rejects them"),
     (Loss::LogFull, "log_full", "the log is full"),
     (Loss::NoRule, "no_rule", "no line `topic` selects them"),
     (Loss::QueueLimit, "queue_limit", "the queue is at max_queued_messages or max_queued_bytes"),
@@ -87,7 +87,18 @@ impl Counters {
         self.report(
             now,
             "remote",
-            format_args!("bridge {bridge}: a message was refused, and will be sent again: {why}"),
+            format_args!("bridge {bridge}: the remote broker refuses a message: {why}"),
+        );
+    }
+
+    pub fn keep_rejected(&mut self, now: Duration, bridge: &str, topic: &str, why: &str) {
+        let cure = "permit it at the remote broker, or set sampan_bridge_drop_rejected true";
+        self.report(
+            now,
+            "rejected",
+            format_args!(
+                "bridge {bridge} sets a message of {topic:?} aside, and tries it again later: {why}; {cure}"
+            ),
         );
     }
 
@@ -234,8 +245,10 @@ impl Broker {
     }
 
     fn queue_metrics(&self, backlogs: &[(QueueId, Backlog)], text: &mut Exposition) {
+        let bridges = self.bridges.iter().flat_map(|link| [link.session, link.rejected]);
+        let bridges = bridges.filter(|id| self.state.queues.contains_key(id)).count();
         let named = backlogs.iter().zip(0..).filter(|((_, backlog), rank)| {
-            *rank < self.bridges.len() || (*rank < self.bridges.len() + NAMED_QUEUES && backlog.messages > 0)
+            *rank < bridges || (*rank < bridges + NAMED_QUEUES && backlog.messages > 0)
         });
         let named = named.map(|((id, backlog), _)| {
             let (kind, name) = self.state.describe(*id);
@@ -279,18 +292,17 @@ impl Broker {
             .bridges
             .iter()
             .zip(&self.config.bridges)
-            .map(|(link, bridge)| (labels(&[("bridge", &bridge.name)]), link, bridge));
+            .map(|(link, bridge)| (labels(&[("bridge", &bridge.name)]), link));
         let is_connected =
             |id| self.state.sessions.get(&id).is_some_and(|session| session.connection.is_some());
-        let connected = all.clone().map(|(key, link, _)| (key, is_connected(link.session).into()));
+        let connected = all.clone().map(|(key, link)| (key, is_connected(link.session).into()));
         text.family("bridge_connected", "1 while the bridge is connected.", connected);
         text.family(
             "bridge_connections_total",
             "Accepted connections.",
-            all.clone().map(|(key, link, _)| (key, link.connections)),
+            all.clone().map(|(key, link)| (key, link.connections)),
         );
-        let rates =
-            all.map(|(key, link, bridge)| (key, link.rate(bridge, self.state.now).unwrap_or(0).into()));
+        let rates = all.map(|(key, link)| (key, link.sender.rate(self.state.now).unwrap_or(0).into()));
         text.family("bridge_rate_limit", "The most messages a second; 0 for no limit.", rates);
     }
 

@@ -7,6 +7,7 @@ mod bridge;
 mod connect;
 mod connection;
 mod deliver;
+mod forward;
 mod metrics;
 mod publish;
 mod queue;
@@ -259,6 +260,9 @@ impl Broker {
 
     /// Notes that a connection's socket is gone. `failure` is `None` if the peer or the broker has closed it.
     pub fn remove(&mut self, id: ConnectionId, failure: Option<String>) {
+        if let Some(link) = self.bridges.iter_mut().find(|link| link.connection == Some(id)) {
+            link.ending = sampan_mqtt_delivery::sender::Ending::Closed;
+        }
         let closed = || Ending::new(code::SUCCESS, "the other side closed the connection");
         self.close(id, failure.map_or_else(closed, |why| Ending(code::UNSPECIFIED_ERROR, why)));
         self.connections.remove(&id);

@@ -52,8 +52,10 @@ pub struct Taken {
     pub source: Source,
     /// The connection on which it is in flight; `None` if it must be sent again.
     pub holder: Option<ConnectionId>,
-    /// A message that the other end of a bridge has refused waits until then.
+    /// A message that a bridge keeps waits until then.
     pub not_before: Duration,
+    /// The commit that has its copy in the queue of rejected messages. Until then a crash must find it here.
+    pub copied_in: Option<u64>,
 }
 
 pub enum Source {
@@ -77,7 +79,7 @@ impl Entry {
 
 impl Taken {
     pub fn new(flight: InFlight, source: Source) -> Self {
-        Self { flight, source, holder: None, not_before: Duration::ZERO }
+        Self { flight, source, holder: None, not_before: Duration::ZERO, copied_in: None }
     }
 }
 

@@ -100,7 +100,11 @@ impl Broker {
             let Some(session) = self.state.sessions.get_mut(&id) else { continue };
             session.last_id = last_id;
             if let Some(name) = session.bridge_name().map(str::to_owned) {
-                self.restore_bridge(id, &name, new_bridges.contains(&id));
+                let owner = self.bridges.iter().position(|link| link.rejected == id);
+                match owner {
+                    Some(index) if self.log.backlog(id).messages > 0 => self.attach_rejected(index),
+                    _ => self.restore_bridge(id, &name, new_bridges.contains(&id)),
+                }
             }
         }
         Ok(())

@@ -75,6 +75,12 @@ pub fn bridge_session_name(bridge: &str) -> String {
     format!("{BRIDGE_MARK}{bridge}")
 }
 
+/// The name of the session that has the queue of a bridge's rejected messages. To an earlier version it is a bridge that
+/// is not configured, whose backlog it keeps.
+pub fn rejected_session_name(bridge: &str) -> String {
+    bridge_session_name(&format!("{bridge} (rejected)"))
+}
+
 /// What a subscription counts for. Any member of a group may be the one that keeps its queue alive.
 pub fn subscription_bytes(filter: &str) -> usize {
     SUBSCRIPTION_BYTES + 4 * filter.len() + if routes::is_shared(filter) { SESSION_BYTES / 2 } else { 0 }

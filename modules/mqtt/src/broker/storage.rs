@@ -8,7 +8,7 @@ use sampan_mqtt_wire::Qos;
 use super::connection::Phase;
 use super::metrics::Loss;
 use super::queue::Source;
-use super::state::Session;
+use super::state::{Session, rejected_session_name};
 use super::{Broker, earliest};
 use crate::config::WhenFull;
 use crate::message::{Message, QueueId, Sequence, Target};
@@ -265,7 +265,12 @@ impl Broker {
     }
 
     fn is_abandoned(&self, session: &Session) -> bool {
-        let is_configured = |name: &str| self.config.bridges.iter().any(|bridge| bridge.name == name);
+        let is_configured = |name: &str| {
+            self.config
+                .bridges
+                .iter()
+                .any(|bridge| bridge.name == name || session.name == rejected_session_name(&bridge.name))
+        };
         let is_long_away =
             self.config.abandoned_after.is_some_and(|limit| session.away(self.state.now) >= limit);
         session.connection.is_none() && is_long_away && !session.bridge_name().is_some_and(is_configured)

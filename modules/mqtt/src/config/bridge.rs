@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use sampan_mqtt_delivery::sender::Policy;
 use sampan_mqtt_wire::{Qos, Version, topic};
 
 use super::parse::Outcome;
@@ -35,6 +36,8 @@ pub struct Bridge {
     pub ack_timeout: Duration,
     /// Whether queued messages are dropped that only former lines `topic` have selected.
     pub drop_unselected: bool,
+    /// Whether messages are dropped that the remote broker rejects.
+    pub drop_rejected: bool,
     pub tls: BridgeTls,
 }
 
@@ -109,8 +112,9 @@ impl Bridge {
             outgoing_retain: true,
             max_packet_bytes: None,
             rate: None,
-            ack_timeout: Duration::from_secs(20),
+            ack_timeout: Policy::BRIDGE.ack_timeout,
             drop_unselected: false,
+            drop_rejected: false,
             tls: BridgeTls::default(),
         }
     }
@@ -162,6 +166,7 @@ impl Bridge {
             "bridge_outgoing_retain" => self.outgoing_retain = flag(value)?,
             "bridge_max_packet_size" => self.max_packet_bytes = limit(value)?,
             "sampan_bridge_drop_unselected" => self.drop_unselected = flag(value)?,
+            "sampan_bridge_drop_rejected" => self.drop_rejected = flag(value)?,
             "sampan_bridge_rate" => self.rate = limit(value)?,
             "sampan_bridge_ack_timeout" => self.ack_timeout = seconds(value)?.max(Duration::from_secs(1)),
             "start_type" if value == "automatic" => {}

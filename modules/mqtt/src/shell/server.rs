@@ -80,7 +80,7 @@ fn listen(port: u16, addresses: &[IpAddr]) -> Result<Vec<Listener>, String> {
             Ok(listener) => bound.push(listener),
             Err(error) => {
                 let report = format!("failed to listen on port {port} of {address}: {error}");
-                if error.to_string().contains("in use") {
+                if error.kind() == std::io::ErrorKind::AddrInUse {
                     return Err(report);
                 }
                 failure.get_or_insert(report);

@@ -57,7 +57,8 @@ enum Step {
 }
 
 fn failure(code: ErrorCode) -> io::Error {
-    io::Error::other(code.name().replace('-', " "))
+    let kind = if code == ErrorCode::AddressInUse { io::ErrorKind::AddrInUse } else { io::ErrorKind::Other };
+    io::Error::new(kind, code.name().replace('-', " "))
 }
 
 /// `None` stands for the end of the stream.

@@ -71,6 +71,8 @@ pub struct Log {
     /// Whether the state has a change that no record holds.
     is_stale: bool,
     verification: Verification,
+    /// The offset after the message that [`Log::find`] has read last.
+    found_until: u64,
     pub statistics: Statistics,
 }
 
@@ -113,6 +115,10 @@ pub struct Location {
     offset: u64,
     pub size: u32,
 }
+
+/// How far [`Log::read_ahead`] has come: a segment's number, and an offset in it.
+#[derive(Clone, Copy, Default)]
+pub struct Position(u64, u64);
 
 /// A message from the log.
 pub struct Stored {
@@ -340,6 +346,34 @@ impl Log {
         Ok(self.read_deferred(queue, |sequence| sequence > cursor))
     }
 
+    /// Reads the next committed message for a queue from a sequence on, without taking it. The queue may be done with it.
+    /// What cannot be read is passed over: it is reported at its turn.
+    pub fn read_ahead(
+        &mut self,
+        queue: QueueId,
+        from: Sequence,
+        position: &mut Position,
+    ) -> Option<(Message, Target)> {
+        for segment in self.sealed.iter().chain([&self.active]) {
+            if segment.number < position.0 || segment.last < from || !segment.shares.contains_key(&queue) {
+                continue;
+            }
+            if segment.number > position.0 {
+                *position = Position(segment.number, 0);
+            }
+            let file = File::Segment(segment.number);
+            while let Ok(Some((location, body))) =
+                self.reader.next(&mut *self.disk, file, position.1, segment.length)
+            {
+                position.1 = location.end();
+                if let Some(found) = record::message_for(body, queue, |sequence| sequence >= from) {
+                    return Some(found);
+                }
+            }
+        }
+        None
+    }
+
     /// Notes that a queue has taken the message that [`Log::peek`] returned.
     pub fn advance(&mut self, queue: QueueId, sequence: Sequence, location: Location) {
         if let Some(share) = self.segment_of(sequence).shares.get_mut(&queue) {
@@ -354,14 +388,16 @@ impl Log {
             return Ok(Some(stored));
         }
         let Segment { number, length, .. } = *self.segment_of(sequence);
-        for mut offset in [hint.offset, 0] {
+        // Compaction may have moved it. Messages are mostly read in their order, so it is then likely to follow the last one.
+        for (mut offset, is_exact) in [(hint.offset, true), (self.found_until, false), (0, false)] {
             while let Some((location, body)) =
                 self.reader.next(&mut *self.disk, File::Segment(number), offset, length)?
             {
                 if let Some((message, target)) = record::message_for(body, queue, |found| found == sequence) {
+                    self.found_until = location.end();
                     return Ok(Some(Stored { message, target, location }));
                 }
-                if record::addressees(body).is_some_and(|(found, _)| found > sequence) {
+                if is_exact || record::addressees(body).is_some_and(|(found, _)| found > sequence) {
                     break;
                 }
                 offset = location.end();

@@ -67,6 +67,7 @@ impl Log {
             snapshot: (0, 0),
             is_stale: false,
             verification: Verification::default(),
+            found_until: 0,
             statistics: Statistics::default(),
         };
         for ((file, _), length) in files {

@@ -6,7 +6,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::connection::{Connection, Wait, silence};
-use super::sender::Now;
+use super::dispatch::Now;
 use super::session::Session;
 use super::wire::{self, Capabilities, Packet};
 use super::{Acknowledge, Delivery, Event, Message, Options, Qos, Receipt, Version, known};
@@ -55,9 +55,10 @@ impl Client {
             return Err(wire::invalid("the client identifier is empty"));
         }
         let mut session = Session::open(options)?;
-        (session.max_qos, session.sender.pace.limit) = (max_qos, rate);
+        session.max_qos = max_qos;
+        session.dispatch.sender.policy.rate = rate;
         Ok(Self {
-            delivery: session.inbox.last(),
+            delivery: session.inbox.last,
             session,
             state: State::Paused(Deadline::after(Duration::ZERO)),
             pause: FIRST_PAUSE,
@@ -72,7 +73,7 @@ impl Client {
     /// Sets the most messages that are sent in a second. The default is 90 for AWS IoT's endpoints, and otherwise
     /// none. The client goes slower by itself while the broker drops or refuses messages.
     pub fn set_rate(&mut self, per_second: Option<NonZeroU32>) {
-        self.session.sender.pace.limit = per_second;
+        self.session.dispatch.sender.policy.rate = per_second;
     }
 
     /// Sets the highest quality of service, for a broker that does not announce it. The default is
@@ -84,7 +85,7 @@ impl Client {
     /// Sets the time after which a message without an acknowledgement is sent again; 5 seconds. It doubles while
     /// acknowledgements stay away, and does not end while the message is still on its way over a slow link.
     pub fn set_ack_timeout(&mut self, timeout: Duration) {
-        self.session.sender.ack_timeout = timeout;
+        self.session.dispatch.sender.policy.ack_timeout = timeout;
     }
 
     /// Lets new messages of QoS 0 and 1 wait in memory for this long, while the client is connected and has no backlog on
@@ -120,7 +121,8 @@ impl Client {
     /// Tries MQTT 5 for each connection, and MQTT 3.1.1 if the broker does not accept that, instead of
     /// [`Options::version`]. Call it before the first poll.
     pub fn negotiate_version(&mut self) {
-        (self.negotiates_version, self.session.options.version) = (true, Version::V5);
+        self.negotiates_version = true;
+        self.session.options.version = Version::V5;
     }
 
     /// The version of the open connection, or of the next attempt.
@@ -142,7 +144,7 @@ impl Client {
     /// # Errors
     /// As [`Client::publish`]. None of the messages is then added.
     pub fn publish_all(&mut self, messages: &[Message]) -> io::Result<Receipt> {
-        let store = &mut self.session.sender.store;
+        let store = &mut self.session.dispatch.store;
         if !store.outbox.has_deferred() {
             self.write_at = (!self.write_delay.is_zero()).then(|| Deadline::after(self.write_delay));
         }
@@ -157,7 +159,7 @@ impl Client {
     /// Whether these messages and all earlier ones have left the outbox: the broker has each, unless an
     /// [`Event::Discarded`] has reported it.
     pub fn is_settled(&self, receipt: Receipt) -> bool {
-        let store = &self.session.sender.store;
+        let store = &self.session.dispatch.store;
         store.outbox.head() >= receipt.0 && store.dropped == 0
     }
 
@@ -196,13 +198,13 @@ impl Client {
 
     /// How many damaged parts of the outbox were skipped since the start. Each held at least one message.
     pub fn damaged(&self) -> u64 {
-        self.session.sender.store.damaged
+        self.session.dispatch.store.damaged
     }
 
     /// The bytes of the messages that the broker has rejected. They are kept in the outbox's directory `rejected`, up
     /// to an eighth of [`Options::outbox_bytes`] or the size of one packet.
     pub fn rejected(&self) -> u64 {
-        self.session.sender.store.rejected_bytes()
+        self.session.dispatch.store.rejected_bytes()
     }
 
     /// Moves the rejected messages to the end of the outbox, for when their cause is mended. Returns their number.
@@ -210,7 +212,8 @@ impl Client {
     /// # Errors
     /// `StorageFull` and the disk's errors. The messages that were not moved stay where they are.
     pub fn retry_rejected(&mut self) -> io::Result<u64> {
-        self.session.sender.store.retry_rejected()
+        self.session.dispatch.sender.lift_bars();
+        self.session.dispatch.store.retry_rejected()
     }
 
     /// What the broker has announced at the last [`Event::Connected`], such as a shorter session.
@@ -225,7 +228,7 @@ impl Client {
 
     /// Whether the broker has refused the last request for this filter, or cannot serve it. An [`Event::Discarded`] says why.
     pub fn is_filter_refused(&self, filter: &str) -> bool {
-        self.session.refused_filters.contains(filter)
+        self.session.subscriptions.is_refused(filter)
     }
 
     /// Connects, sends and receives until there is an event or the time has passed. Call it at least twice per
@@ -262,7 +265,7 @@ impl Client {
         self.acknowledge_last();
         while self.backlog() > 0 && !deadline.passed() {
             let event = self.step(Wait { time: deadline.left(), others: &[] });
-            self.session.sender.settle();
+            self.session.dispatch.settle();
             if let Some(Event::Discarded(what)) = event? {
                 log::warn!("gave up {what}");
             }
@@ -285,11 +288,11 @@ impl Client {
                 Ok(None) if !deadline.passed() && !is_over(self) => {}
                 Ok(event) => {
                     if let Some(Event::Message(_)) = event {
-                        self.delivery = self.session.inbox.last();
+                        self.delivery = self.session.inbox.last;
                     }
                     return event;
                 }
-                Err(_) if self.falls_back() => self.session.disconnected(),
+                Err(_) if self.falls_back() => self.session.disconnected(now(self.started)),
                 Err(error) => {
                     self.pause();
                     return Some(Event::Disconnected(error));
@@ -319,12 +322,12 @@ impl Client {
         let percent = 50 + RandomState::new().hash_one(0) as u32 % 51;
         self.state = State::Paused(Deadline::after(self.pause * percent / 100));
         self.pause = LONGEST_PAUSE.min(self.pause * 2);
-        self.session.disconnected();
+        self.session.disconnected(now(self.started));
     }
 
     /// Writes the deferred messages if that is due. Returns the time after which it must be called again.
     fn write_if_due(&mut self) -> Duration {
-        let outbox = &mut self.session.sender.store.outbox;
+        let outbox = &mut self.session.dispatch.store.outbox;
         // After an error the messages are still sent, and the next publication tries again to write them.
         if self.write_at.take_if(|time| time.passed() || !outbox.has_deferred()).is_some()
             && let Err(error) = outbox.write_deferred()

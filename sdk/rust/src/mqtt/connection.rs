@@ -3,7 +3,9 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use super::sender::Now;
+use sampan_mqtt_delivery::sender::Ending;
+
+use super::dispatch::Now;
 use super::session::Session;
 use super::wire::{Connect, Packet, kind};
 use super::{Event, Message};
@@ -42,23 +44,25 @@ impl Connection {
         connect.session_expiry.take_if(|_| session.is_clean);
         link.send(&Packet::connect(&connect)?.encode(), timeout)?;
         let (answer, stable) = (Some(Deadline::after(timeout)), Deadline::after(STABLE));
-        let acknowledged = session.sender.acknowledged;
+        let acknowledged = session.dispatch.sender.acknowledged;
         Ok(Self { link, input: Vec::new(), unwanted: 0, ping: None, answer, stable, acknowledged })
     }
 
     /// Whether it has lasted, or has delivered a message.
     pub(super) fn has_worked(&self, session: &Session) -> bool {
-        self.stable.passed() || session.sender.acknowledged > self.acknowledged
+        self.stable.passed() || session.dispatch.sender.acknowledged > self.acknowledged
     }
 
     /// Sends the output and a DISCONNECT, so that the broker does not publish the will.
     pub(super) fn close(&mut self, session: &mut Session, time: Duration) -> io::Result<()> {
         let deadline = Deadline::after(time);
         session.inbox.fill(&mut session.output);
+        // The program may have changed its subscriptions since the last poll.
+        while session.request_filters(Now::default())?.is_some() {}
         session.output.extend(Packet::new(kind::DISCONNECT, &[]).encode());
         self.link.send(&std::mem::take(&mut session.output), time)?;
-        session.sender.flushed();
-        session.sender.settle();
+        session.dispatch.flushed();
+        session.dispatch.settle();
         // Closing with unread bytes would reset the connection before the broker has read everything.
         while !deadline.passed() && self.link.receive(deadline.left()).is_ok() {}
         Ok(())
@@ -76,7 +80,7 @@ impl Connection {
         if sends {
             let sent = self.link.send(&std::mem::take(&mut session.output), session.options.timeout);
             sent.map_err(|error| lost(session, error))?;
-            session.sender.flushed();
+            session.dispatch.flushed();
         }
         let buffered = self.input.len();
         let mut event = self.handle_input(session, clock())?;
@@ -89,7 +93,7 @@ impl Connection {
             )?;
             event = self.handle_input(session, clock())?;
         }
-        session.sender.settle();
+        session.dispatch.settle();
         Ok(event)
     }
 
@@ -107,7 +111,7 @@ impl Connection {
                     self.skip();
                     session.receive(&packet, now)?.map(|event| match event {
                         Event::Message(Message { topic, .. }) => {
-                            session.inbox.handled(session.inbox.last());
+                            session.inbox.handled(session.inbox.last);
                             Event::Discarded(format!("a message from {topic}: {error}"))
                         }
                         other => other,
@@ -152,7 +156,7 @@ impl Connection {
 /// Tells the session of a connection's failure, unless it is a timeout: a broker that refuses a message is not silent.
 fn lost(session: &mut Session, error: io::Error) -> io::Error {
     if !matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) {
-        session.closed_by_broker();
+        session.ended_by_broker(Ending::Closed);
     }
     error
 }

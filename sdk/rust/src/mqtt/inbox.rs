@@ -8,36 +8,35 @@ use super::{Delivery, Qos};
 
 struct Unacknowledged {
     delivery: Delivery,
-    id: u16,
     qos: Qos,
     is_handled: bool,
 }
 
-#[derive(Default)]
 pub(super) struct Inbox {
     waiting: VecDeque<Unacknowledged>,
-    /// How many messages have arrived.
-    count: u64,
+    /// The message that has arrived last.
+    pub last: Delivery,
     /// Received exactly-once messages that the broker has not released.
     unreleased: BTreeSet<u16>,
 }
 
 impl Inbox {
-    /// The message that has arrived last.
-    pub(super) fn last(&self) -> Delivery {
-        Delivery(self.count)
+    pub(super) fn new() -> Self {
+        let last = Delivery { number: 0, id: 0, is_duplicate: false };
+        Self { waiting: VecDeque::new(), last, unreleased: BTreeSet::new() }
     }
 
     /// Returns whether the message is new to the program.
-    pub(super) fn arrived(&mut self, id: u16, qos: Qos) -> io::Result<bool> {
+    pub(super) fn arrived(&mut self, packet: &Packet, id: u16, qos: Qos) -> io::Result<bool> {
         // A broker has no more identifiers.
         if self.waiting.len() > u16::MAX.into() {
             return Err(wire::malformed());
         }
-        self.count += 1;
+        let is_duplicate = packet.flags & wire::DUPLICATE != 0;
+        self.last = Delivery { number: self.last.number + 1, id, is_duplicate };
         let is_new = qos != Qos::ExactlyOnce || self.unreleased.insert(id);
         if qos != Qos::AtMostOnce {
-            self.waiting.push_back(Unacknowledged { delivery: self.last(), id, qos, is_handled: !is_new });
+            self.waiting.push_back(Unacknowledged { delivery: self.last, qos, is_handled: !is_new });
         }
         Ok(is_new)
     }
@@ -53,7 +52,7 @@ impl Inbox {
     pub(super) fn fill(&mut self, output: &mut Vec<u8>) {
         while let Some(message) = self.waiting.pop_front_if(|message| message.is_handled) {
             let kind = if message.qos == Qos::ExactlyOnce { kind::PUBREC } else { kind::PUBACK };
-            output.extend(Packet::new(kind, &message.id.to_be_bytes()).encode());
+            output.extend(Packet::new(kind, &message.delivery.id.to_be_bytes()).encode());
         }
     }
 
@@ -66,7 +65,7 @@ impl Inbox {
         for message in
             self.waiting.drain(..).filter(|message| message.qos == Qos::ExactlyOnce && !message.is_handled)
         {
-            self.unreleased.remove(&message.id);
+            self.unreleased.remove(&message.delivery.id);
         }
     }
 

@@ -18,16 +18,17 @@
 
 mod client;
 mod connection;
+mod dispatch;
 mod environment;
 mod inbox;
 mod known;
 mod outbox;
-mod pace;
+
 mod refusal;
-mod sender;
+
 mod session;
 mod store;
-mod trial;
+
 mod types;
 
 pub use client::Client;

@@ -28,7 +28,24 @@ pub enum Acknowledge {
 
 /// Identifies a received message for [`super::Client::acknowledge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Delivery(pub(super) u64);
+pub struct Delivery {
+    /// Counts the messages of a client.
+    pub(super) number: u64,
+    pub(super) id: u16,
+    pub(super) is_duplicate: bool,
+}
+
+impl Delivery {
+    /// The message's packet identifier, which the broker keeps when it sends the message again; 0 for QoS 0.
+    pub fn packet_id(self) -> u16 {
+        self.id
+    }
+
+    /// Whether the broker says that it may have sent the message before.
+    pub fn is_duplicate(self) -> bool {
+        self.is_duplicate
+    }
+}
 
 /// Identifies published messages for [`super::Client::is_settled`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -273,3 +273,115 @@ fn clients_get_a_deferred_message_only_when_the_bridge_or_the_disk_has_it() {
     remote = accept(&mut lab, &[]);
     assert_eq!(lab.numbers(&mut remote), [1]);
 }
+
+/// Serves a bridge for a time as a broker of MQTT 3.1.1 that closes the connection at some messages. Returns those that it
+/// has taken.
+fn serve(lab: &mut Lab, time: Duration, rejects: impl Fn(&Message) -> bool) -> Vec<Message> {
+    let end = lab.now + time;
+    let mut taken = Vec::new();
+    while lab.now < end {
+        let mut remote = accept(lab, &[]);
+        while lab.now < end && !lab.broker.output(remote.id).1 {
+            let Some(packet) = lab.next(&mut remote) else {
+                lab.wait(SECOND);
+                continue;
+            };
+            match (packet.kind, packet.message(Version::V311)) {
+                (kind::PUBLISH, Some((message, _))) if rejects(&message) => break,
+                (kind::PUBLISH, Some((message, id))) => {
+                    lab.acknowledge(&remote, kind::PUBACK, id);
+                    taken.push(message);
+                }
+                (kind::PINGREQ, _) => lab.send(&remote, &Packet::new(kind::PINGRESP, &[])),
+                _ => {}
+            }
+        }
+        // The end of the time is not the remote broker's doing.
+        if lab.now >= end {
+            lab.broker.close(remote.id, super::super::Ending::gone());
+        }
+        lab.leave(remote);
+    }
+    taken
+}
+
+/// Publishes numbered messages, each to the topic that its number selects.
+fn publish_all(lab: &mut Lab, numbers: std::ops::Range<usize>, topic: impl Fn(usize) -> &'static str) {
+    let mut writer = lab.connect(&clean("writer"));
+    for number in numbers {
+        assert_eq!(lab.publish(&mut writer, &numbered(topic(number), number, 8)), Some(0));
+    }
+    lab.leave(writer);
+}
+
+/// The numbers in the order of their last arrival: a probe may come early, and then again in its place.
+fn last_arrivals(messages: &[Message]) -> Vec<usize> {
+    let mut seen = std::collections::BTreeSet::new();
+    let mut numbers: Vec<_> =
+        messages.iter().rev().map(number_of).filter(|number| seen.insert(*number)).collect();
+    numbers.reverse();
+    numbers
+}
+
+#[test]
+fn thousands_of_messages_of_a_forbidden_topic_hold_up_no_other_and_follow_in_order_once_it_is_permitted() {
+    let connections = |lab: &Lab| lab.metric("bridge_connections_total{bridge=\"cloud\"}");
+    let is_forbidden = |message: &Message| message.topic == "site/bad";
+    let mut lab = bridged("", 0);
+    publish_all(&mut lab, 0..2500, |_| "t/bad");
+    publish_all(&mut lab, 2500..2700, |number| if number % 2 == 0 { "t/good" } else { "t/bad" });
+    let taken = serve(&mut lab, 300 * SECOND, is_forbidden);
+    assert_eq!(last_arrivals(&taken), (2500..2700).step_by(2).collect::<Vec<_>>());
+    assert_eq!(lab.metric("queue_messages{kind=\"bridge\",name=\"cloud (rejected)\"}"), 2600);
+    assert_eq!(lab.metric("queue_messages{kind=\"bridge\",name=\"cloud\"}"), 0);
+
+    lab.crash();
+    publish_all(&mut lab, 2700..2710, |number| if number % 2 == 0 { "t/good" } else { "t/bad" });
+    let taken = serve(&mut lab, Duration::from_hours(2), is_forbidden);
+    assert_eq!(last_arrivals(&taken), (2700..2710).step_by(2).collect::<Vec<_>>());
+    assert!(connections(&lab) < 40, "{} connections", connections(&lab));
+
+    let taken = serve(&mut lab, Duration::from_mins(16), |_| false);
+    assert_eq!(last_arrivals(&taken), (0..2500).chain((2501..2710).step_by(2)).collect::<Vec<_>>());
+    assert_eq!(lab.metric("backlog_messages"), 0);
+}
+
+#[test]
+fn single_bad_messages_of_a_topic_are_kept_or_dropped_as_configured_while_the_others_go_on() {
+    for (option, kept) in [("", 3), ("sampan_bridge_drop_rejected true", 0)] {
+        let mut lab = bridged(option, 40);
+        let taken =
+            serve(&mut lab, Duration::from_hours(1), |message| [5, 6, 30].contains(&number_of(message)));
+        let good: Vec<_> = (0..40).filter(|number| ![5, 6, 30].contains(number)).collect();
+        assert_eq!(last_arrivals(&taken), good);
+        assert_eq!((lab.metric("backlog_messages"), lab.dropped("invalid")), (kept, 3 - kept));
+    }
+}
+
+#[test]
+fn a_power_cut_while_messages_are_set_aside_loses_none() {
+    for seconds in 1..40 {
+        let mut lab = bridged("", 0);
+        publish_all(&mut lab, 0..20, |number| if number % 2 == 0 { "t/bad" } else { "t/good" });
+        let mut taken = serve(&mut lab, seconds * SECOND, |message| message.topic == "site/bad");
+        lab.crash();
+        taken.extend(serve(&mut lab, 60 * SECOND, |_| false));
+        let mut numbers = last_arrivals(&taken);
+        numbers.sort_unstable();
+        assert_eq!(numbers, up_to(20), "after {seconds} seconds");
+    }
+}
+
+#[test]
+fn a_message_that_is_larger_than_the_remote_broker_announces_waits_for_a_higher_limit() {
+    let mut lab = bridged(V5, 0);
+    let mut writer = lab.connect(&clean("writer"));
+    lab.publish(&mut writer, &numbered("t/a", 0, 300));
+    lab.publish(&mut writer, &numbered("t/a", 1, 1));
+    let mut remote = accept(&mut lab, &[0x27, 0, 0, 0, 200]);
+    assert_eq!(lab.numbers(&mut remote), [1]);
+    lab.wait(15 * SECOND);
+    lab.crash();
+    remote = accept(&mut lab, &[]);
+    assert_eq!(lab.numbers(&mut remote), [0]);
+}

@@ -1,19 +1,20 @@
 //! What outlasts a connection: the messages in both directions, and the subscriptions. It turns the broker's packets
 //! into events and bytes to send; it has no socket and no clock.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use sampan_mqtt_delivery::sender::Ending;
+use sampan_mqtt_delivery::subscriptions::{Response, Resubscribe, Step, Subscriptions, Wish};
+
+use super::dispatch::{Dispatch, Now};
 use super::inbox::Inbox;
-use super::sender::{Now, Read, Sender};
 use super::wire::{self, Capabilities, Limits, Packet, kind, server};
 use super::{Event, Options, Qos, Version, refusal};
 
-/// Where the identifiers of subscriptions begin.
-const SUBSCRIPTION_IDS: u16 = 0x4000;
-/// Reason codes from here on are failures.
-const FAILED: u8 = 0x80;
+/// The packet identifiers of subscriptions, which lie between those of messages.
+const SUBSCRIPTION_IDS: RangeInclusive<u16> = 0x4001..=0x7fff;
 
 /// After the broker has closed a connection, it may do so again, and messages without acknowledgements would be lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,30 +43,21 @@ pub(super) struct Session {
     pub is_clean: bool,
     /// Whether subscriptions of MQTT 5 ask for Retain As Published.
     pub retains_as_published: bool,
-    /// The filters that the broker has refused, or cannot serve, since they were last requested.
-    pub refused_filters: BTreeSet<String>,
+    pub subscriptions: Subscriptions,
     /// The bytes to send.
     pub output: Vec<u8>,
-    pub sender: Sender,
+    pub dispatch: Dispatch,
     pub inbox: Inbox,
-    /// The pings of this connection without a response.
-    pings: u32,
-    /// When the last ping was sent.
-    last_ping: Duration,
     caution: Caution,
-    /// Filters; one without a quality of service is being unsubscribed.
-    filters: BTreeMap<String, Option<Qos>>,
-    requests: BTreeMap<u16, String>,
-    last_request: u16,
-    /// The reports of filters that the broker cannot serve.
-    unsupported: BTreeMap<String, &'static str>,
+    /// How the connection has ended, if the broker has ended it.
+    ending: Ending,
 }
 
 impl Session {
     pub(super) fn open(options: Options) -> io::Result<Self> {
         Ok(Self {
-            sender: Sender::open(&options)?,
-            inbox: Inbox::default(),
+            dispatch: Dispatch::open(&options)?,
+            inbox: Inbox::new(),
             options,
             limits: None,
             capabilities: None,
@@ -74,104 +66,102 @@ impl Session {
             receive_maximum: None,
             is_clean: false,
             retains_as_published: false,
-            refused_filters: BTreeSet::new(),
+            subscriptions: Subscriptions::new(Resubscribe::All, SUBSCRIPTION_IDS),
             output: Vec::new(),
-            pings: 0,
-            last_ping: Duration::ZERO,
             caution: Caution::None,
-            filters: BTreeMap::new(),
-            requests: BTreeMap::new(),
-            last_request: 0,
-            unsupported: BTreeMap::new(),
+            ending: Ending::Other,
         })
     }
 
     pub(super) fn backlog(&self) -> u64 {
-        self.sender.store.backlog()
+        self.dispatch.store.backlog()
     }
 
     pub(super) fn set_filter(&mut self, filter: &str, qos: Option<Qos>) -> io::Result<()> {
-        self.last_request = SUBSCRIPTION_IDS | ((self.last_request + 1) % SUBSCRIPTION_IDS);
-        let allowed = qos.map(|qos| qos.min(self.max_qos));
-        let mut packet = Packet::subscription(self.options.version, filter, allowed, self.last_request)?;
-        if let Some(qos) =
-            allowed.filter(|_| self.retains_as_published && self.options.version == Version::V5)
-        {
-            let retain_handling = server::RetainHandling::Always;
-            packet = packet.with_options(server::Options {
-                qos,
-                no_local: false,
-                retain_as_published: true,
-                retain_handling,
-            });
-        }
-        self.refused_filters.remove(filter);
-        self.filters.insert(filter.to_owned(), qos);
-        let Some(broker) = self.limits.and(self.capabilities.as_ref()) else { return Ok(()) };
-        // The broker would close each connection.
-        if qos.is_some() && !broker.wildcards && filter.contains(['+', '#']) {
-            self.unsupported.insert(filter.to_owned(), "wildcards");
-        } else if qos.is_some() && !broker.shared_subscriptions && filter.starts_with("$share/") {
-            self.unsupported.insert(filter.to_owned(), "shared subscriptions");
-        } else {
-            self.requests.insert(self.last_request, filter.to_owned());
-            self.output.extend(packet.encode());
-        }
+        // An invalid filter is refused now, not when it is requested.
+        Packet::subscription(self.options.version, filter, qos, *SUBSCRIPTION_IDS.start())?;
+        self.subscriptions.set(filter, qos.map_or(Wish::Unsubscribe, Wish::Subscribe));
         Ok(())
     }
 
-    pub(super) fn closed_by_broker(&mut self) {
-        self.caution = Caution::AwaitsPing;
-        self.sender.closed_by_broker();
+    /// Adds the requests for filters that are due to the output, up to one that the broker cannot serve.
+    pub(super) fn request_filters(&mut self, now: Now) -> io::Result<Option<Event>> {
+        let (Some(_), Some(broker)) = (self.limits, &self.capabilities) else { return Ok(None) };
+        while let Some(step) = self.subscriptions.next_step(broker, now.running) {
+            let (id, filter, qos) = match step {
+                Step::Send(id, filter, qos) => (id, filter, qos.map(|qos| qos.min(self.max_qos))),
+                Step::Unsupported(filter, feature) => {
+                    let report = format!("the request for the filter {filter}: the broker has no {feature}");
+                    return Ok(Some(Event::Discarded(report)));
+                }
+            };
+            let mut packet = Packet::subscription(self.options.version, &filter, qos, id)?;
+            if let Some(qos) = qos
+                && self.retains_as_published
+                && self.options.version == Version::V5
+            {
+                let retain_handling = server::RetainHandling::Always;
+                packet = packet.with_options(server::Options {
+                    qos,
+                    no_local: false,
+                    retain_as_published: true,
+                    retain_handling,
+                });
+            }
+            self.output.extend(packet.encode());
+        }
+        Ok(None)
     }
 
-    pub(super) fn disconnected(&mut self) {
-        (self.limits, self.pings) = (None, 0);
+    /// Notes that the broker has ended the connection. [`Self::disconnected`] follows.
+    pub(super) fn ended_by_broker(&mut self, ending: Ending) {
+        self.caution = Caution::AwaitsPing;
+        self.ending = ending;
+    }
+
+    pub(super) fn disconnected(&mut self, now: Now) {
+        self.limits = None;
         self.output.clear();
-        self.requests.clear();
-        self.sender.settle();
-        self.sender.rewind();
+        self.dispatch.disconnected(self.ending, now);
+        self.ending = Ending::Other;
         self.inbox.disconnected();
     }
 
     pub(super) fn ping(&mut self, now: Now) {
-        (self.pings, self.last_ping) = (self.pings.saturating_add(1), now.running);
+        self.dispatch.sender.pinged(now.running);
         self.output.extend(Packet::new(kind::PINGREQ, &[]).encode());
     }
 
     /// When [`Session::fill`] has something to do without a packet of the broker.
     pub(super) fn next_wakeup(&self) -> Option<Duration> {
-        let unconfirmed = self.sender.due(Read::Unconfirmed).filter(|_| self.pings == 0);
-        [unconfirmed, self.sender.due(Read::Confirmed), self.sender.paced_until()].into_iter().flatten().min()
+        self.limits?;
+        [self.dispatch.sender.next_time(), self.subscriptions.next_time()].into_iter().flatten().min()
     }
 
     /// Adds what is due to the output; an error ends the connection.
     pub(super) fn fill(&mut self, now: Now) -> io::Result<Option<Event>> {
-        if let bytes @ 1.. = std::mem::take(&mut self.sender.store.dropped) {
+        if let bytes @ 1.. = std::mem::take(&mut self.dispatch.store.dropped) {
             return Ok(Some(Event::Discarded(format!(
                 "the oldest {bytes} bytes of messages: the outbox is full"
             ))));
         }
-        if let Some((filter, lack)) = self.unsupported.pop_first() {
-            self.refused_filters.insert(filter.clone());
-            return Ok(Some(Event::Discarded(format!(
-                "the request for the filter {filter}: the broker has no {lack}"
-            ))));
-        }
         self.inbox.fill(&mut self.output);
-        let Some(limits) = self.limits.filter(|_| matches!(self.caution, Caution::None | Caution::SendsOne))
-        else {
-            return Ok(None);
-        };
-        self.sender.check_acknowledgements(now)?;
-        let in_flight = if self.caution == Caution::SendsOne { 1 } else { limits.in_flight };
-        let limits = Limits { qos: limits.qos.min(self.max_qos), in_flight, ..limits };
-        let event = self.sender.fill(limits, now, &mut self.output)?;
-        // It follows the messages, because its response shows that the broker has read all that were sent until now.
-        if self.pings == 0 && self.sender.due(Read::Unconfirmed).is_some_and(|due| due <= now.running) {
+        let Some(limits) = self.limits else { return Ok(None) };
+        if let Some(event) = self.request_filters(now)? {
+            return Ok(Some(event));
+        }
+        let needs_ping = self.dispatch.check(now)?;
+        if needs_ping {
             self.ping(now);
         }
-        if self.caution == Caution::SendsOne && self.sender.has_written() {
+        if matches!(self.caution, Caution::AwaitsPing | Caution::AwaitsSecondPing) {
+            return Ok(None);
+        }
+        let in_flight = if self.caution == Caution::SendsOne { 1 } else { limits.in_flight };
+        let limits = Limits { qos: limits.qos.min(self.max_qos), in_flight, ..limits };
+        let event = self.dispatch.fill(limits, now, &mut self.output)?;
+
+        if self.caution == Caution::SendsOne && self.dispatch.has_written() {
             self.caution = Caution::AwaitsSecondPing;
             self.ping(now);
         }
@@ -185,35 +175,33 @@ impl Session {
             (kind::CONNACK, None) => self.accepted(packet, now).map(|()| Some(Event::Connected)),
             (kind::DISCONNECT, _) => {
                 let (code, error) = packet.disconnection();
-                self.caution = Caution::AwaitsPing;
-                self.sender.dismissed(code);
+                self.ended_by_broker(Ending::Dismissed(code));
                 Err(error)
             }
             (_, None) => Err(wire::malformed()),
             (kind::PINGRESP, _) => {
-                self.pings = self.pings.saturating_sub(1);
+                self.dispatch.sender.ponged(now.running);
                 self.caution = match self.caution {
                     Caution::AwaitsPing | Caution::SendsOne => Caution::SendsOne,
                     Caution::AwaitsSecondPing | Caution::None => Caution::None,
                 };
-                if self.pings == 0 {
-                    self.sender.confirm(self.last_ping, now);
-                }
+
                 Ok(None)
             }
             (kind::PUBLISH, _) => {
                 let (message, id) = packet.message(version).ok_or_else(wire::malformed)?;
-                Ok(self.inbox.arrived(id, message.qos)?.then_some(Event::Message(message)))
+                Ok(self.inbox.arrived(packet, id, message.qos)?.then_some(Event::Message(message)))
             }
             (kind::PUBACK | kind::PUBREC | kind::PUBCOMP, _) => {
                 if self.caution == Caution::SendsOne {
                     self.caution = Caution::None;
                 }
-                self.sender.receive(packet, now, &mut self.output)
+                self.dispatch.receive(packet, now, &mut self.output)?;
+                Ok(None)
             }
             (kind, _) => {
                 let (id, code) = packet.acknowledgement(version).ok_or_else(wire::malformed)?;
-                self.acknowledged(kind, id, code)
+                self.acknowledged(kind, id, code, now)
             }
         }
     }
@@ -221,7 +209,7 @@ impl Session {
     fn accepted(&mut self, packet: &Packet, now: Now) -> io::Result<()> {
         let (is_resumed, limits) =
             packet.acceptance(self.options.version).map_err(|error| refusal::classify(packet, error))?;
-        self.sender.version = self.options.version;
+        self.dispatch.version = self.options.version;
         let capabilities = packet.capabilities(self.options.version).ok_or_else(wire::malformed)?;
         let wanted = if self.is_clean { 0 } else { self.options.session_expiry };
         let known = self.capabilities.as_ref();
@@ -235,36 +223,37 @@ impl Session {
             );
         }
         if !is_resumed {
-            if wanted > 0 && known.is_some() && self.filters.values().any(Option::is_some) {
+            if wanted > 0 && known.is_some() && self.subscriptions.has_wanted() {
                 log::warn!(
                     "the broker has lost the session, and with it any messages that waited for this client"
                 );
             }
             self.inbox.session_lost();
         }
-        (self.limits, self.capabilities, self.is_resumed) = (Some(limits), Some(capabilities), is_resumed);
-        self.filters.clone().iter().try_for_each(|(filter, qos)| self.set_filter(filter, *qos))?;
-        if self.caution != Caution::None || self.sender.trial().has_begun() {
+        self.limits = Some(limits);
+        self.capabilities = Some(capabilities);
+        self.is_resumed = is_resumed;
+        self.subscriptions.connected(is_resumed);
+        if self.caution != Caution::None || self.dispatch.trial().is_some() {
             self.caution = Caution::AwaitsPing;
             self.ping(now);
         }
         Ok(())
     }
 
-    fn acknowledged(&mut self, kind: u8, id: u16, code: u8) -> io::Result<Option<Event>> {
+    fn acknowledged(&mut self, kind: u8, id: u16, code: u8, now: Now) -> io::Result<Option<Event>> {
         match kind {
             kind::PUBREL => {
                 self.inbox.released(id);
                 self.output.extend(Packet::new(kind::PUBCOMP, &id.to_be_bytes()).encode());
             }
-            kind::SUBACK | kind::UNSUBACK => match self.requests.remove(&id).ok_or_else(wire::malformed)? {
-                filter if code >= FAILED => {
-                    let why = wire::reason(code);
-                    self.refused_filters.insert(filter.clone());
-                    return Ok(Some(Event::Discarded(format!("the request for the filter {filter}: {why}"))));
+            kind::SUBACK | kind::UNSUBACK => match self.subscriptions.respond(id, code, now.running) {
+                Some(Response::Granted(filter)) => return Ok(Some(Event::Subscribed(filter))),
+                Some(Response::Refused { filter, is_repeated: false }) => {
+                    let report = format!("the request for the filter {filter}: {}", wire::reason(code));
+                    return Ok(Some(Event::Discarded(report)));
                 }
-                filter if kind == kind::SUBACK => return Ok(Some(Event::Subscribed(filter))),
-                filter => self.filters.retain(|other, qos| qos.is_some() || *other != filter),
+                Some(Response::Refused { .. } | Response::Ended) | None => {}
             },
             _ => return Err(wire::malformed()),
         }

@@ -41,7 +41,7 @@ impl Rig {
     }
 
     fn connect(&mut self) {
-        self.session.disconnected();
+        self.session.disconnected(self.now);
         self.receive(kind::CONNACK, &[1, 0, 0]).unwrap();
     }
 
@@ -51,7 +51,7 @@ impl Rig {
     }
 
     fn publish(&mut self, messages: &[Message]) {
-        self.session.sender.store.publish(messages, self.now.unix).unwrap();
+        self.session.dispatch.store.publish(messages, self.now.unix).unwrap();
     }
 
     fn receive(&mut self, kind: u8, body: &[u8]) -> io::Result<()> {
@@ -65,7 +65,7 @@ impl Rig {
         while let Some(Event::Discarded(what)) = self.session.fill(self.now)? {
             self.discarded.push(what);
         }
-        self.session.sender.flushed();
+        self.session.dispatch.flushed();
         Ok(std::iter::from_fn(|| Packet::take(&mut self.session.output, u32::MAX).unwrap()).collect())
     }
 
@@ -109,7 +109,7 @@ impl Rig {
                         Reaction::Refuse(code) => self.receive(response, &[high, low, code])?,
                         Reaction::Ignore => {}
                         Reaction::Close => {
-                            self.session.closed_by_broker();
+                            self.session.ended_by_broker(Ending::Closed);
                             return Err(io::ErrorKind::UnexpectedEof.into());
                         }
                     }
@@ -189,7 +189,7 @@ fn a_broker_that_takes_no_message_makes_the_client_give_up_none() {
 #[test]
 fn a_broker_that_closes_each_connection_gets_one_unacknowledged_message_on_each() {
     let mut rig = Rig::new(Version::V311);
-    rig.session.closed_by_broker();
+    rig.session.ended_by_broker(Ending::Closed);
     rig.connect();
     let messages = numbered(["a"; 30]).into_iter().map(|message| Message { qos: Qos::AtMostOnce, ..message });
     rig.publish(&messages.collect::<Vec<_>>());
@@ -215,9 +215,9 @@ fn rejected_messages_are_set_aside_and_hold_up_no_other() {
         assert_eq!(distinct(taken), [3, 5, 6, 8]);
         assert_eq!((rig.discarded.len(), rig.session.backlog()), (5, 0));
         rig.restart();
-        assert_eq!(rig.session.sender.store.retry_rejected().unwrap(), 5);
+        assert_eq!(rig.session.dispatch.store.retry_rejected().unwrap(), 5);
         assert_eq!(rig.run(20, |_, _| Reaction::Take), ["0", "1", "2", "4", "7"]);
-        assert_eq!(rig.session.sender.store.rejected_bytes(), 0);
+        assert_eq!(rig.session.dispatch.store.rejected_bytes(), 0);
     }
 }
 
@@ -231,7 +231,7 @@ fn a_message_gives_way_at_last_to_others_that_cannot_be_probes() {
         |message: &Message, _| if message.topic == "good" { Reaction::Take } else { Reaction::Close };
     assert!(rig.run(100, broker).is_empty());
     assert_eq!(rig.run(100, broker), ["1"]);
-    assert!(rig.session.sender.store.rejected_bytes() > 0);
+    assert!(rig.session.dispatch.store.rejected_bytes() > 0);
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn messages_that_gave_way_without_proof_return_when_the_broker_recovers() {
     assert_eq!(rig.discarded.len(), 2);
     rig.restart();
     assert_eq!(rig.run(50, |_, _| Reaction::Take), ["2", "0", "1"]);
-    assert_eq!((rig.session.backlog(), rig.session.sender.store.rejected_bytes()), (0, 0));
+    assert_eq!((rig.session.backlog(), rig.session.dispatch.store.rejected_bytes()), (0, 0));
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_message_that_fails_its_trial_and_cannot_be_set_aside_goes_to_the_end_even_o
     let mut rig = Rig::with(|options| options.outbox_bytes = 80);
     std::fs::write(rig.folder.path().join("rejected"), "a file in the directory's place").unwrap();
     rig.publish(&numbered(["a", "b", "b"]));
-    assert!(rig.session.sender.store.publish(&numbered(["a"]), 0).is_err());
+    assert!(rig.session.dispatch.store.publish(&numbered(["a"]), 0).is_err());
     let broker = |message: &Message, _| if message.topic == "b" { Reaction::Take } else { Reaction::Close };
     assert_eq!(rig.run(500, broker), ["1", "2"]);
     rig.restart();
@@ -259,7 +259,7 @@ fn a_message_that_fails_its_trial_and_cannot_be_set_aside_goes_to_the_end_even_o
 }
 
 #[test]
-fn a_ping_follows_the_messages_that_its_response_confirms() {
+fn a_ping_follows_a_message_whose_acknowledgement_is_late() {
     let mut rig = Rig::new(Version::V311);
     rig.publish(&numbered(["a"]));
     rig.sent();
@@ -267,7 +267,7 @@ fn a_ping_follows_the_messages_that_its_response_confirms() {
     rig.publish(&numbered(["a"]));
     assert_eq!(
         rig.sent().iter().map(|packet| packet.kind).collect::<Vec<_>>(),
-        [kind::PUBLISH, kind::PINGREQ]
+        [kind::PINGREQ, kind::PUBLISH]
     );
 }
 
@@ -364,7 +364,7 @@ fn acknowledgements_leave_in_the_order_of_arrival() {
             let publish =
                 Packet::publish(Version::V311, &Message { qos, ..Message::new("a", "") }, id).unwrap();
             rig.session.receive(&publish, rig.now).unwrap();
-            rig.session.inbox.last()
+            rig.session.inbox.last
         });
     rig.session.inbox.handled(deliveries[1]);
     assert_eq!(rig.sent(), []);
@@ -384,7 +384,7 @@ fn a_refused_login_differs_from_an_unavailable_broker() {
         (Version::V5, 0x89, false),
     ] {
         let mut rig = Rig::new(version);
-        rig.session.disconnected();
+        rig.session.disconnected(rig.now);
         let error = rig.receive(kind::CONNACK, &[0, code, 0]).unwrap_err();
         assert_eq!(refusal::is_refusal(&error), is_refused, "{code}");
     }
@@ -395,10 +395,10 @@ fn a_filter_is_refused_until_it_is_requested_again() {
     let mut rig = Rig::new(Version::V311);
     rig.session.set_filter("a", Some(Qos::AtLeastOnce)).unwrap();
     let [high, low] = rig.sent()[0].filters(Version::V311).unwrap().0.to_be_bytes();
-    rig.receive(kind::SUBACK, &[high, low, FAILED]).unwrap();
-    assert!(rig.session.refused_filters.contains("a"));
+    rig.receive(kind::SUBACK, &[high, low, 0x80]).unwrap();
+    assert!(rig.session.subscriptions.is_refused("a"));
     rig.connect();
-    assert!(rig.session.refused_filters.is_empty());
+    assert!(!rig.session.subscriptions.is_refused("a"));
 }
 
 #[test]
@@ -407,6 +407,36 @@ fn retain_as_published_is_requested_only_with_mqtt_5() {
         let mut rig = Rig::new(version);
         rig.session.retains_as_published = true;
         rig.session.set_filter("a", Some(Qos::AtLeastOnce)).unwrap();
-        assert_eq!(rig.session.output.last(), Some(&options));
+        assert_eq!(rig.sent()[0].encode().last(), Some(&options));
     }
+}
+
+#[test]
+fn a_forbidden_topic_costs_few_connections_and_its_messages_return_when_it_is_permitted() {
+    let mut rig = Rig::new(Version::V311);
+    rig.publish(&numbered((0..200).map(|number| ["bad", "good"][number % 2])));
+    let mut failures = 0;
+    let taken = rig.run(200, |message, _| {
+        failures += u32::from(message.topic == "bad");
+        if message.topic == "bad" { Reaction::Close } else { Reaction::Take }
+    });
+    assert_eq!(distinct(taken), (1..200).step_by(2).collect::<Vec<_>>());
+    assert_eq!((rig.discarded.len(), rig.session.backlog()), (100, 0));
+    assert!(failures < 10, "{failures}");
+
+    rig.now.running += 60 * SECOND;
+    rig.publish(&[Message::new("bad", "200")]);
+    assert_eq!(distinct(rig.run(50, |_, _| Reaction::Take)), (0..=200).step_by(2).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_refused_filter_is_requested_again_and_reported_once() {
+    let mut rig = Rig::new(Version::V311);
+    rig.session.set_filter("a", Some(Qos::AtLeastOnce)).unwrap();
+    for code in [0x80, 0x80, 1] {
+        let [high, low] = rig.sent()[0].filters(Version::V311).unwrap().0.to_be_bytes();
+        rig.receive(kind::SUBACK, &[high, low, code]).unwrap();
+        rig.now.running = rig.session.next_wakeup().unwrap_or_default();
+    }
+    assert_eq!((rig.discarded.len(), rig.session.subscriptions.is_refused("a")), (1, false));
 }

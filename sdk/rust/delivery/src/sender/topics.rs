@@ -1,0 +1,131 @@
+//! What is known of the topics whose messages the broker has rejected.
+//!
+//! A trial takes several connections, and a forbidden topic may bring messages faster than that. So after one proof, a single
+//! failure rejects the topic's next message. The topic is then *barred*: its messages are set aside without being sent, and
+//! one is tried after each pause.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Outline;
+use crate::doubled;
+
+/// The first pause of a topic, and the least time between two attempts that each cost a connection.
+const FIRST_PAUSE: Duration = Duration::from_secs(30);
+const LONGEST_PAUSE: Duration = Duration::from_mins(15);
+const MAX_TOPICS: usize = 256;
+
+/// What a rejection has cost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cost {
+    /// The broker has responded with a reason code.
+    Packet,
+    /// It has closed the connection, or ignored the message.
+    Connection,
+}
+
+#[derive(Default)]
+pub(super) struct Topics {
+    known: BTreeMap<u64, Topic>,
+    /// No rejected message is tried again before this time, so that many of them leave the connection to the others.
+    retry_at: Duration,
+}
+
+#[derive(Default)]
+struct Topic {
+    /// Whether the broker has taken the topic's last new message, or a rejected one since.
+    is_working: bool,
+    /// How many new messages it has rejected in a row, and the size of the smallest. The cause may be their size.
+    streak: u32,
+    smallest: usize,
+    /// How often a bar has proved needless. Each time doubles the streak that the next one takes, so a few bad messages
+    /// that return together do not bar the topic again and again.
+    recoveries: u32,
+    pauses: u32,
+    /// When a new message is tried, and when one that was rejected before.
+    test_at: Duration,
+    retry_at: Duration,
+}
+
+impl Topic {
+    fn is_barred(&self) -> bool {
+        self.streak >= 2_u32.saturating_pow(self.recoveries + 1)
+    }
+}
+
+impl Topics {
+    /// Whether the broker has rejected the last message of this topic, or this one without taking another since.
+    pub(super) fn is_failing(&self, message: &Outline) -> bool {
+        self.known.get(&message.topic).map_or(message.was_rejected, |topic| !topic.is_working)
+    }
+
+    /// The time before which a message is not sent.
+    pub(super) fn barred_until(&self, message: &Outline) -> Duration {
+        let Some(topic) = self.known.get(&message.topic) else {
+            return if message.was_rejected { self.retry_at } else { Duration::ZERO };
+        };
+        if !message.was_rejected {
+            let is_barred = topic.is_barred() && message.bytes >= topic.smallest;
+            return if is_barred { topic.test_at } else { Duration::ZERO };
+        }
+        if !topic.is_working {
+            topic.retry_at.max(self.retry_at)
+        } else if topic.retry_at.is_zero() {
+            // The topic has recovered, and its new messages must not overtake these.
+            Duration::ZERO
+        } else {
+            // Single messages of it are bad. Each has its own pause, so that none keeps the others from their turn.
+            self.retry_at
+        }
+    }
+
+    fn entry(&mut self, topic: u64) -> &mut Topic {
+        if self.known.len() >= MAX_TOPICS && !self.known.contains_key(&topic) {
+            // A topic that is forgotten only costs another trial.
+            self.known.pop_first();
+        }
+        self.known.entry(topic).or_default()
+    }
+
+    /// Records a rejection, and returns when the message may be tried again.
+    pub(super) fn rejected(&mut self, message: &Outline, cost: Cost, now: Duration) -> Duration {
+        let needs_spacing = !message.was_rejected || cost == Cost::Connection;
+        // New rejections must not put off the attempts for ever.
+        if needs_spacing && self.retry_at <= now {
+            self.retry_at = now + FIRST_PAUSE;
+        }
+        let topic = self.entry(message.topic);
+        let until = match cost {
+            Cost::Packet => now + FIRST_PAUSE,
+            Cost::Connection => now + doubled(FIRST_PAUSE, topic.pauses, LONGEST_PAUSE),
+        };
+        // An old and a new message may both be tried after one pause, which doubles only once.
+        if topic.retry_at <= now && (message.was_rejected || topic.streak > 0) {
+            topic.pauses = topic.pauses.saturating_add(1);
+        }
+        topic.retry_at = until;
+        if message.was_rejected {
+            return until;
+        }
+        topic.smallest = if topic.streak == 0 { message.bytes } else { topic.smallest.min(message.bytes) };
+        topic.streak = topic.streak.saturating_add(1);
+        topic.is_working = false;
+        
+        // Both are due together, so the older messages are tried first and keep their order.
+        topic.test_at = until;
+        until
+    }
+
+    /// Records that the broker has taken a message. Returns whether that ends a bar.
+    pub(super) fn taken(&mut self, message: &Outline) -> bool {
+        if !self.is_failing(message) {
+            return false;
+        }
+        let topic = self.entry(message.topic);
+        let was_barred = topic.is_barred();
+        let recoveries = topic.recoveries + u32::from(was_barred);
+        let retry_at = if was_barred || message.was_rejected { Duration::ZERO } else { topic.retry_at };
+        *topic = Topic { is_working: true, recoveries, retry_at, ..Topic::default() };
+        was_barred
+    }
+}
