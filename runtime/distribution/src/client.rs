@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use sampan_cri::{ImageError, Progress};
+use sampan_engine::artifact::{CodeSource, CodeSourceError, Target};
 use sampan_images::single_flight::Stage;
 use sampan_images::{
     Cluster, Digest, ImageDescription, ImageKind, ImageRequest, Libraries, ModuleBytes, ModuleSource,
@@ -18,7 +19,6 @@ use sampan_images::{
 };
 use sampan_meter::Meter;
 use sampan_util::backoff::{FailureStreak, exponential};
-use sampan_wasm::artifact::{CodeSource, CodeSourceError, Target};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 

@@ -11,14 +11,14 @@ use async_trait::async_trait;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use sampan_cri::{ImageError, PullCredentials};
+use sampan_engine::ImageStore;
+use sampan_engine::artifact::{CodeSource as _, Compiler, CompilerProcess, Target};
+use sampan_engine::engine::Engines;
 use sampan_images::single_flight::Stage;
 use sampan_images::{
     Cluster as _, Digest, ImageKind, ImageRequest, Libraries, PullOrder, Reference, Registries, Registry,
     Scope,
 };
-use sampan_wasm::ImageStore;
-use sampan_wasm::artifact::{CodeSource as _, Compiler, CompilerProcess, Target};
-use sampan_wasm::engine::Engines;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::session::Session;

@@ -1,7 +1,7 @@
 //! The messages on a stream. They are encoded with postcard, so variants are only ever appended.
 
+use sampan_engine::artifact::Target;
 use sampan_images::{Digest, ImageDescription, ImageKind, Scope};
-use sampan_wasm::artifact::Target;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;

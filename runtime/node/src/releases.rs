@@ -31,7 +31,9 @@ impl WasmParts {
         let Self { runtime, wasm, servers } = self;
         let (data_dir, eviction) = (settings.data_dir.clone(), settings.pods.eviction.clone());
         let installer = Installer { data_dir, eviction, wasm, images, load_linux, servers };
-        installer.routes(runtime).merge(sampan_releases::restore::node_route(versions_file(settings)))
+        installer
+            .routes(move || runtime.update_holders())
+            .merge(sampan_releases::restore::node_route(versions_file(settings)))
     }
 }
 

@@ -65,6 +65,10 @@ fn with_moved_targets(filter: &str) -> String {
                 .replace("cluster_facts", "cluster_cidrs");
             directives.extend(MOVED_TARGETS.map(|path| format!("{path}::{rest}")));
         }
+        // In earlier versions, the engine was a part of the host's crate.
+        if let Some(rest) = directive.strip_prefix("sampan_wasm") {
+            directives.push(format!("sampan_engine{rest}"));
+        }
         directives.push(directive.to_owned());
     }
     directives.join(",")
@@ -90,6 +94,8 @@ mod tests {
             ("sampan::commands::agent=debug", "sampan_roles::agent", true),
             ("sampan::commands::dashboard=debug", "sampan::commands::dashboard", true),
             ("debug,sampan::mounts=warn", "sampan_process::mounts", false),
+            ("sampan_wasm=debug", "sampan_engine::artifact::cache", true),
+            ("sampan_wasm::artifact=debug", "sampan_engine::artifact::cache", true),
         ] {
             let targets: Targets = with_moved_targets(filter).parse().unwrap();
             assert_eq!(targets.would_enable(target, &Level::DEBUG), is_selected, "{filter}: {target}");

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use sampan_cri::Progress;
+use sampan_engine::artifact::{ArtifactError, CodeSource as _, Compiler, Target, copy_own_code};
 use sampan_images::single_flight::{SingleFlight, Stage};
 use sampan_images::{Digest, ImageKind, ImageRequest, ModuleBytes, ModuleSource, Reference, Scope};
 use sampan_util::error::chain;
-use sampan_wasm::artifact::{ArtifactError, CodeSource as _, Compiler, Target, copy_own_code};
 use tokio::sync::Semaphore;
 
 use super::cache::Entry;

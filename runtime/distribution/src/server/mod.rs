@@ -14,10 +14,10 @@ use async_trait::async_trait;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use sampan_cri::PullCredentials;
+use sampan_engine::artifact::Compiler;
 use sampan_images::single_flight::Stage;
 use sampan_images::{Digest, ImageKind, ImageRequest, Libraries, PullOrder, Reference, Registry, durable};
 use sampan_resources::{Budget, Consumer};
-use sampan_wasm::artifact::Compiler;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use self::cache::Cache;

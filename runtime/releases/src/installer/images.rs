@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sampan_cri::{ImageError, ImageInfo, ImageService as _, Progress};
+use sampan_engine::artifact::{ArtifactError, Target, copy_own_code};
 use sampan_images::single_flight::Stage;
 use sampan_images::{
     Digest, ImageDescription, ImageKind, Libraries, LibraryError, LinuxImage, Reference, durable,
 };
 use sampan_util::error::chain;
-use sampan_wasm::artifact::{ArtifactError, Target, copy_own_code};
 
 use super::{Installer, Order, Outcome, Task, room};
 use crate::machine::{self, store};

@@ -17,10 +17,10 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use sampan_cri::{ImageError, ImageService, Progress};
 use sampan_distribution::Client;
+use sampan_engine::ImageStore;
 use sampan_images::single_flight::Stage;
 use sampan_images::{Digest, LinuxImage};
 use sampan_kubelet::eviction::Eviction;
-use sampan_wasm::{ImageStore, WasmRuntime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -152,13 +152,13 @@ struct Jobs {
 }
 
 impl Installer {
-    /// The routes to merge into the kubelet's router.
-    pub fn routes(self, runtime: WasmRuntime) -> Router {
+    /// The routes to merge into the kubelet's router. `update_holders` lists the pods that hold updates of the site.
+    pub fn routes(self, update_holders: impl Fn() -> Vec<String> + Send + Sync + 'static) -> Router {
         room::record_reserve(&self.data_dir, &self.eviction);
         let jobs = Arc::new(Jobs { installer: Arc::new(self), by_release: Mutex::default() });
         let install: node_call::Handler = Arc::new(move |order| Arc::clone(&jobs).serve(order).boxed());
         let holds: node_call::Handler =
-            Arc::new(move |_| std::future::ready(Ok(json!(runtime.update_holders()))).boxed());
+            Arc::new(move |_| std::future::ready(Ok(json!(update_holders()))).boxed());
         node_call::route(INSTALL, install).merge(node_call::route(HOLDS, holds))
     }
 }

@@ -4,25 +4,27 @@
 //! They are directories of a tmpfs that others use, too, or have a tmpfs each. They are only walked when the usage of these
 //! file systems has changed. Deleted files count until they are closed.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sampan_cri::MemoryVolumes;
 
 use super::{NodeAccount, OutOfMemory};
-use crate::fs::Volumes;
 
 /// The least change of the file system's usage for which the volumes are measured again, in bytes.
 const REMEASURE_BYTES: u64 = 256 << 10;
 /// What the kernel holds for a file besides its pages, in bytes.
 const INODE_BYTES: u64 = 1 << 10;
 
+/// Returns the bytes and the number of the deleted files below a directory that guests still have open.
+pub(crate) type Unlinked = Box<dyn Fn(&Path) -> (u64, u64) + Send + Sync>;
+
 /// See the module's description.
 pub(crate) struct MemoryFiles {
     node: Arc<NodeAccount>,
     volumes: MemoryVolumes,
-    mounted: Arc<Volumes>,
+    unlinked: Unlinked,
     measured: Mutex<Measurement>,
 }
 
@@ -36,8 +38,8 @@ struct Measurement {
 
 impl MemoryFiles {
     /// Counts the volumes from now on.
-    pub(crate) fn new(node: Arc<NodeAccount>, volumes: MemoryVolumes, mounted: Arc<Volumes>) -> Self {
-        Self { node, volumes, mounted, measured: Mutex::default() }
+    pub(crate) fn new(node: Arc<NodeAccount>, volumes: MemoryVolumes, unlinked: Unlinked) -> Self {
+        Self { node, volumes, unlinked, measured: Mutex::default() }
     }
 
     /// Whether the volumes have more than the pod's limit, or more than the node has left; `false` during a measurement.
@@ -69,7 +71,7 @@ impl MemoryFiles {
     pub(super) fn check(&self) -> Result<(), OutOfMemory> {
         let mut measured = self.measured.lock();
         let Some(file_system) = self.changed_usage(&measured) else { return Ok(()) };
-        let unlinked = self.volumes.directories.iter().map(|directory| self.mounted.unlinked(directory));
+        let unlinked = self.volumes.directories.iter().map(|directory| (self.unlinked)(directory));
         let unlinked: u64 = unlinked.map(|(bytes, files)| bytes + files * INODE_BYTES).sum();
         let bytes = size(self.volumes.directories.clone()) + unlinked;
         let before = std::mem::replace(&mut *measured, Measurement { file_system, bytes }).bytes;

@@ -4,18 +4,25 @@
 //! |---|---|
 //! | linear memories, tables, stacks | [`instance`], before they grow |
 //! | what the host allocates for a guest | [`heap`], checked after each host call |
-//! | descriptors, and an estimate of their buffers | [`descriptors`] |
+//! | descriptors, and an estimate of their buffers | [`instance`], before they are opened |
 //! | a pod's volumes in memory | [`files`], checked after each write and with the descriptors |
 //! | the connections of an HTTP handler | a heap of their own, and an allowance |
+//! | CPU time | [`cpu`], at each poll of a guest on the [`guest_threads`] |
+//! | threads that block on files | [`file_threads`] |
 //!
 //! Limits, statistics and eviction read this account. The buffers of a handler's connections count as its usage, but
 //! never end it: clients decide about them, so they are refused instead.
 
-mod descriptors;
+mod cpu;
+mod cpu_clock;
+mod file_threads;
 mod files;
+mod guest_threads;
 pub(crate) mod heap;
 mod instance;
 mod node;
+mod throttling;
+mod wait_queue;
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -28,13 +35,16 @@ use sampan_util::bounded::ByteSize;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::descriptors::reserve_descriptor;
+use self::cpu::CpuAccount;
+pub(crate) use self::cpu::{CpuMetered, yield_if_due};
+pub(crate) use self::file_threads::{AbandonedThreads, FileThreads, Workload};
 pub(crate) use self::files::MemoryFiles;
+pub(crate) use self::guest_threads::GuestThreads;
 use self::heap::{Heap, Owner};
-pub(crate) use self::instance::{Accounted, Idle, InstanceAccount, enforce};
+pub(crate) use self::instance::{Accounted, Idle, InstanceAccount, enforce, reserve_descriptor};
 pub use self::node::Budget;
 pub(crate) use self::node::NodeAccount;
-use crate::fs::{FileThreads, Writer};
+pub(crate) use self::wait_queue::WaitQueue;
 
 /// What the kernel is assumed to hold for an open socket or file, in bytes.
 const DESCRIPTOR_BYTES: u64 = 16 << 10;
@@ -71,6 +81,21 @@ pub(crate) enum Shortage {
 /// Receives a warning for the pod's events: a reason in one word, and a message.
 pub(crate) type WarningSink = Box<dyn Fn(&'static str, String) + Send + Sync>;
 
+/// The account of a container that writes, as its volumes see it.
+pub(crate) trait Writer: Send + Sync {
+    /// Called after each write to a file system in memory. Blocking.
+    ///
+    /// # Errors
+    /// When the container must not go on.
+    fn wrote_to_memory(&self) -> std::io::Result<()>;
+
+    /// Whether [`Self::wrote_to_memory`] has nothing to do now. Does not block.
+    fn is_memory_counted(&self) -> bool;
+
+    /// Called when a write was refused.
+    fn report_full(&self, limit: &VolumeLimit);
+}
+
 /// The numbers of a container that change together.
 #[derive(Debug, Default)]
 struct Usage {
@@ -100,6 +125,8 @@ struct Usage {
 pub(crate) struct Account {
     node: Arc<NodeAccount>,
     priority: i32,
+    /// Its CPU time.
+    pub cpu: CpuAccount,
     usage: Mutex<Usage>,
     heap: Heap,
     connection_heap: Heap,
@@ -134,6 +161,7 @@ impl Account {
         let account = Arc::new(Self {
             node: node.clone(),
             priority: config.priority,
+            cpu: CpuAccount::new(&config.resources, node.scheduler.clone()),
             usage: Mutex::default(),
             heap: Heap::new(),
             connection_heap: Heap::new(),
@@ -153,8 +181,9 @@ impl Account {
         account
     }
 
-    /// Changes limit and request. Memory that is in use stays; further growth is refused.
+    /// Changes limits and requests. Memory that is in use stays; further growth is refused.
     pub(crate) fn set_resources(&self, resources: &ContainerResources) {
+        self.cpu.set(resources);
         let mut usage = self.usage.lock();
         usage.limit = resources.memory_limit_bytes.unwrap_or(u64::MAX);
         usage.request = resources.memory_request_bytes.unwrap_or(0);

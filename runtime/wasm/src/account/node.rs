@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use sampan_cri::eviction_rank;
+use sampan_engine::layout::Layout;
 use sampan_resources::{Memory, Pool, Share};
 
 use super::Account;
+use super::cpu::FairScheduler;
 use super::heap::Owner;
-use crate::layout::Layout;
 
 /// How long a measurement of the machine's memory is used.
 const MEASUREMENT_TTL: Duration = Duration::from_millis(50);
@@ -43,7 +44,10 @@ impl Default for Budget {
         let measure = || {
             // A compiler gives way when memory runs short.
             let Memory { total, available } = sampan_resources::memory();
-            Memory { total, available: available.saturating_add(crate::artifact::memory_of_compilers()) }
+            Memory {
+                total,
+                available: available.saturating_add(sampan_engine::artifact::memory_of_compilers()),
+            }
         };
         Self {
             memory: Some(sampan_resources::memory().total).filter(|total| *total > 0).unwrap_or(u64::MAX),
@@ -79,6 +83,7 @@ pub(crate) struct NodeAccount {
     /// The CPU time of guests after which the machine is measured again, in nanoseconds.
     until_check: AtomicI64,
     accounts: Mutex<Vec<Weak<Account>>>,
+    pub(super) scheduler: Arc<FairScheduler>,
     pub(super) layout: Layout,
     pub(super) descriptors: Pool,
     pub(super) commands: Pool,
@@ -94,6 +99,7 @@ impl NodeAccount {
             handlers: Pool::new(layout.handlers, 2),
             budget: Budget { memory: budget.memory.min(layout.memory()), ..budget },
             layout,
+            scheduler: Arc::default(),
             used: AtomicU64::new(0),
             connections: AtomicU64::new(0),
             machine_ceiling: Mutex::new(None),

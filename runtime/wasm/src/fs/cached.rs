@@ -19,7 +19,7 @@ impl Handle {
     ///
     /// # Errors
     /// When the entry is known not to exist.
-    pub(super) fn is_cached(&self, path: &Path, links: FollowSymlinks) -> io::Result<bool> {
+    pub(crate) fn is_cached(&self, path: &Path, links: FollowSymlinks) -> io::Result<bool> {
         if !self.is_local() || self.kind != FileKind::Directory {
             return Ok(false);
         }

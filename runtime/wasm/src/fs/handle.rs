@@ -17,17 +17,18 @@ use rustix::io::Errno;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use super::Volume;
 use super::quota::{BLOCK, FileId, Quota, content, identity};
-use super::{FileThreads, Volume};
+use crate::account::FileThreads;
 
 /// The most bytes of one write. A volume in memory is checked after each.
-pub(super) const MAX_WRITE: usize = 1 << 20;
+pub(crate) const MAX_WRITE: usize = 1 << 20;
 /// How often something is tried again whose readiness the kernel does not signal.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
 
 /// The type of an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FileKind {
+pub(crate) enum FileKind {
     Directory,
     Regular,
     Pipe,
@@ -43,7 +44,7 @@ pub(crate) enum Position {
 
 impl Position {
     /// The position of the next write.
-    pub(super) fn after(self, count: usize) -> Self {
+    pub(crate) fn after(self, count: usize) -> Self {
         match self {
             Self::At(offset) => Self::At(offset.saturating_add(count as u64)),
             Self::End => Self::End,
@@ -53,9 +54,9 @@ impl Position {
 
 /// See the module's description. It dereferences to its file, for calls that neither write nor change names.
 pub(crate) struct Handle {
-    pub(super) file: Arc<File>,
-    pub(super) volume: Arc<Volume>,
-    pub(super) kind: FileKind,
+    pub file: Arc<File>,
+    pub volume: Arc<Volume>,
+    pub kind: FileKind,
     is_local: bool,
     pub(super) quota: Option<(Arc<Quota>, FileId)>,
     /// Whether the file has `O_APPEND` now. Held during a write.
@@ -124,7 +125,7 @@ impl Handle {
     }
 
     /// Whether calls on it return as long as the node's own disk works.
-    pub(super) fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.is_local
     }
 
@@ -146,7 +147,7 @@ impl Handle {
     }
 
     /// Succeeds if it is no directory, and its volume can be written.
-    pub(super) fn check_writable(&self) -> io::Result<()> {
+    pub(crate) fn check_writable(&self) -> io::Result<()> {
         match self.kind {
             FileKind::Directory => Err(Errno::BADF.into()),
             _ if self.volume.read_only => Err(Errno::PERM.into()),
@@ -160,7 +161,7 @@ impl Handle {
             let read = || read_into_vec(most, |buffer| (&*self.file).read(buffer));
             return self.when_ready(Interest::READABLE, read).await;
         }
-        crate::cpu::yield_if_due().await;
+        crate::account::yield_if_due().await;
         if let Some(bytes) = self.read_cached(offset, most) {
             return Ok(bytes);
         }
@@ -173,7 +174,7 @@ impl Handle {
     }
 
     /// Writes at least one of the bytes, unless there are none. Returns how many, and the offset behind them.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         self: &Arc<Self>,
         position: Position,
         bytes: Bytes,
@@ -193,7 +194,7 @@ impl Handle {
             if !self.volume.is_memory_counted() {
                 self.run(|file| file.volume.wrote()).await?;
             }
-            crate::cpu::yield_if_due().await;
+            crate::account::yield_if_due().await;
             return Ok(written);
         }
         loop {
@@ -206,7 +207,7 @@ impl Handle {
     }
 
     /// Writes all bytes, or as many as fit: an error after the first is left for the next call. Returns how many.
-    pub(super) async fn write_fitting(
+    pub(crate) async fn write_fitting(
         self: &Arc<Self>,
         position: Position,
         bytes: Bytes,
@@ -267,7 +268,7 @@ impl Handle {
     }
 
     /// Truncates or extends a file. Blocking.
-    pub(super) fn resize(&self, length: u64) -> io::Result<()> {
+    pub(crate) fn resize(&self, length: u64) -> io::Result<()> {
         self.check_writable()?;
         let Some((quota, _)) = &self.quota else { return self.file.set_len(length) };
         let mut change = quota.change();

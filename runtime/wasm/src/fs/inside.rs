@@ -8,8 +8,7 @@ use std::sync::Arc;
 use cap_primitives::fs::{self, OpenOptions, OpenOptionsExt as _};
 use sampan_util::bounded;
 
-use super::{Handle, MaterialisedFiles, Preopen};
-use crate::launch::Launch;
+use super::{Handle, MaterialisedFiles, Preopen, Volume};
 
 /// The mount that contains a path of the container, and the path within it.
 pub(crate) fn locate<'a>(
@@ -28,10 +27,14 @@ pub(crate) fn directory(files: &MaterialisedFiles, path: &Path) -> io::Result<Op
     open(&mount.open()?, &rest.join("."), libc::O_DIRECTORY)
 }
 
-/// The directory of the mount that contains a path, and the path within it.
-fn mount<'a>(launch: &'a Launch, path: &'a Path) -> io::Result<(Handle, &'a Path)> {
-    let (found, rest) = locate(&launch.files, path)?;
-    let mut mounts = launch.files.preopens.iter().zip(launch.volumes.iter());
+/// The directory of the mount that contains a path, and the path within it. `volumes` has one for each mount.
+fn mount<'a>(
+    files: &'a MaterialisedFiles,
+    volumes: &[Arc<Volume>],
+    path: &'a Path,
+) -> io::Result<(Handle, &'a Path)> {
+    let (found, rest) = locate(files, path)?;
+    let mut mounts = files.preopens.iter().zip(volumes);
     let (_, volume) = mounts.find(|(mount, _)| std::ptr::eq(*mount, found)).ok_or(ErrorKind::NotFound)?;
     // The directory is opened for reading, so that it can be synced.
     let directory = open(&found.open()?, ".".as_ref(), libc::O_DIRECTORY)?.ok_or(ErrorKind::NotFound)?;
@@ -39,13 +42,22 @@ fn mount<'a>(launch: &'a Launch, path: &'a Path) -> io::Result<(Handle, &'a Path
 }
 
 /// Makes a handle of a file that was opened in the directory with this path, so that it can outlast a blocking call.
-pub(crate) fn keep(launch: &Launch, directory: &Path, file: File) -> io::Result<Arc<Handle>> {
-    mount(launch, directory)?.0.adopt(file).map(Arc::new)
+pub(crate) fn keep(
+    files: &MaterialisedFiles,
+    volumes: &[Arc<Volume>],
+    directory: &Path,
+    file: File,
+) -> io::Result<Arc<Handle>> {
+    mount(files, volumes, directory)?.0.adopt(file).map(Arc::new)
 }
 
 /// Opens a directory in order to change it. Creates it and its parents, durably, unless they exist.
-pub(crate) fn writable_directory(launch: &Launch, path: &Path) -> io::Result<Handle> {
-    let (mut parent, rest) = mount(launch, path)?;
+pub(crate) fn writable_directory(
+    files: &MaterialisedFiles,
+    volumes: &[Arc<Volume>],
+    path: &Path,
+) -> io::Result<Handle> {
+    let (mut parent, rest) = mount(files, volumes, path)?;
     if parent.volume.read_only {
         return Err(ErrorKind::ReadOnlyFilesystem.into());
     }

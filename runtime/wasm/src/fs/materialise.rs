@@ -9,46 +9,11 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 
 use super::inside;
 use super::plan::{Entry, FileGroup, Plan, Root};
+use super::preopen::{MaterialisedFiles, Preopen, with_path};
 use crate::system::open_without_links;
 
 /// The directory for temporary files.
 const TEMPORARY: &str = "/tmp";
-
-/// A preopened directory of the guest.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Preopen {
-    /// Path on the node, without links.
-    pub host: PathBuf,
-    /// Path in the guest.
-    pub guest: String,
-    /// Whether writes are refused.
-    pub read_only: bool,
-}
-
-impl Preopen {
-    /// Opens the directory to look up its entries, unless a link has replaced a part of its path.
-    pub(crate) fn open(&self) -> io::Result<fs::File> {
-        open_without_links(&self.host).map_err(|error| with_path(self.guest.as_ref(), &error))
-    }
-}
-
-/// A container's files as they are on disk now.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MaterialisedFiles {
-    /// The preopened directories, `/` first.
-    pub preopens: Vec<Preopen>,
-    /// Copies of writable files that are written back when the container ends: paths in the guest and on the node.
-    copies: Vec<(PathBuf, PathBuf)>,
-    /// The writable single files: where each was placed, and its source without links.
-    pub(super) writable_files: Vec<(PathBuf, PathBuf)>,
-}
-
-impl MaterialisedFiles {
-    /// Whether [`write_back`] has something to do.
-    pub(crate) fn has_copies(&self) -> bool {
-        !self.copies.is_empty()
-    }
-}
 
 /// Creates the directories of `plan` under `own`, the container's private directory;
 /// `image` is an archive with the initial content of the root directory.
@@ -259,10 +224,6 @@ fn same_file(one: &Path, other: &Path) -> bool {
         (Ok(one), Ok(other)) => (one.dev(), one.ino()) == (other.dev(), other.ino()),
         _ => false,
     }
-}
-
-fn with_path(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 /// Writes copies of writable files back to the host after the container has ended. Adds the bytes to `progress` as it goes.

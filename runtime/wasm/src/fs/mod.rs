@@ -8,8 +8,8 @@
 //! with a hard link to each file (or, across file systems, a
 //! copy that is written back when the container ends).
 //!
-//! Guests ([`wasi`]) and the host's interfaces ([`inside`]) use files through a [`Handle`], which counts what they write,
-//! and blocks only the container's own [`threads`]. What is [`cached`] needs none.
+//! Guests and the host's interfaces ([`inside`]) use files through a [`Handle`], which counts what they write,
+//! and blocks only the container's own [threads](crate::account::FileThreads). What is [`cached`] needs none.
 
 mod cached;
 mod etc;
@@ -19,15 +19,16 @@ pub(crate) mod lock;
 mod materialise;
 mod names;
 mod plan;
+mod preopen;
 mod quota;
-mod threads;
+#[cfg(test)]
+mod testing;
 mod volume;
-pub(crate) mod wasi;
 
 pub(crate) use self::etc::NameFiles;
-pub(crate) use self::handle::Handle;
-pub(crate) use self::materialise::{MaterialisedFiles, Preopen, materialise, write_back};
+pub(crate) use self::handle::{FileKind, Handle, MAX_WRITE, Position};
+pub(crate) use self::materialise::{materialise, write_back};
 pub(crate) use self::names::OpenFlags;
 pub(crate) use self::plan::{Kind, Plan, PlanError, plan};
-pub(crate) use self::threads::{AbandonedThreads, FileThreads, Workload};
-pub(crate) use self::volume::{Volume, Volumes, Writer};
+pub(crate) use self::preopen::{MaterialisedFiles, Preopen};
+pub(crate) use self::volume::{Volume, Volumes};

@@ -36,20 +36,20 @@ impl OpenFlags {
     }
 
     /// Whether the file is opened for reading, and for writing.
-    pub(super) fn access(self) -> (bool, bool) {
+    pub(crate) fn access(self) -> (bool, bool) {
         (self.read || !self.write, self.writes())
     }
 }
 
 impl Handle {
     /// Opens a file. A named pipe is opened for writing when it has a reader.
-    pub(super) async fn open_when_ready(
+    pub(crate) async fn open_when_ready(
         self: &Arc<Self>,
         path: String,
         flags: OpenFlags,
     ) -> io::Result<Self> {
         let path: Arc<Path> = Path::new(&path).into();
-        crate::cpu::yield_if_due().await;
+        crate::account::yield_if_due().await;
         loop {
             let path = path.clone();
             // A write may hold the lock of a volume's size while it waits for the disk.
@@ -116,11 +116,11 @@ impl Handle {
         self.create(path, || fs::create_dir(self, path, &DirOptions::new()))
     }
 
-    pub(super) fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
+    pub(crate) fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
         self.create(path, || fs::symlink(target, self, path))
     }
 
-    pub(super) fn link(&self, path: &Path, to: &Self, new_path: &Path) -> io::Result<()> {
+    pub(crate) fn link(&self, path: &Path, to: &Self, new_path: &Path) -> io::Result<()> {
         self.check_same_volume(to)?;
         to.create(new_path, || fs::hard_link(self, path, to, new_path))
     }
@@ -197,7 +197,7 @@ impl Handle {
         Ok(())
     }
 
-    pub(super) fn check_directory(&self) -> io::Result<()> {
+    pub(crate) fn check_directory(&self) -> io::Result<()> {
         if self.kind == FileKind::Directory { Ok(()) } else { Err(Errno::NOTDIR.into()) }
     }
 

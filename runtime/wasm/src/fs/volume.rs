@@ -12,26 +12,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sampan_cri::VolumeLimit;
 
+use super::MaterialisedFiles;
 use super::quota::{FileId, Quota, identity};
-use super::{FileThreads, MaterialisedFiles};
+use crate::account::FileThreads;
+use crate::account::Writer;
 
 /// The least time between two events about a full claim.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
-
-/// The container that writes.
-pub(crate) trait Writer: Send + Sync {
-    /// Called after each write to a file system in memory. Blocking.
-    ///
-    /// # Errors
-    /// When the container must not go on.
-    fn wrote_to_memory(&self) -> io::Result<()>;
-
-    /// Whether [`Self::wrote_to_memory`] has nothing to do now. Does not block.
-    fn is_memory_counted(&self) -> bool;
-
-    /// Called when a write was refused.
-    fn report_full(&self, limit: &VolumeLimit);
-}
 
 /// The volumes of all containers of the node.
 #[derive(Default)]
@@ -51,7 +38,7 @@ struct OpenFile {
 pub(crate) struct Volume {
     /// The threads of its container.
     pub threads: FileThreads,
-    pub(super) read_only: bool,
+    pub read_only: bool,
     /// Its device, if that has the node's own files or is memory: calls on it return as long as the node works.
     pub(super) local_device: Option<u64>,
     pub(super) quota: Option<Arc<Quota>>,
@@ -176,34 +163,5 @@ impl Volume {
             self.writer.report_full(&quota.limit());
         }
         rustix::io::Errno::NOSPC.into()
-    }
-}
-
-#[cfg(test)]
-impl Volumes {
-    /// A directory as a container without an account has it mounted.
-    pub(crate) fn mount_for_test(self: &Arc<Self>, directory: &Path) -> super::Handle {
-        struct NoopWriter;
-        impl Writer for NoopWriter {
-            fn wrote_to_memory(&self) -> io::Result<()> {
-                Ok(())
-            }
-
-            fn is_memory_counted(&self) -> bool {
-                true
-            }
-
-            fn report_full(&self, _: &VolumeLimit) {}
-        }
-        let mut files = MaterialisedFiles::default();
-        files.preopens.push(super::Preopen {
-            host: directory.to_owned(),
-            guest: "/".into(),
-            read_only: false,
-        });
-        let volumes = self
-            .mount(&files, directory, &FileThreads::new().unwrap(), &(Arc::new(NoopWriter) as _))
-            .unwrap();
-        super::Handle::of_mount(&volumes[0], File::open(directory).unwrap().into())
     }
 }

@@ -1,13 +1,14 @@
-//! The bodies of requests for guests that cannot stream them: WAGI commands and handlers of Spin 1.
+//! Whole bodies: those of the node's own responses, and of requests for guests that cannot stream them (WAGI commands and
+//! handlers of Spin 1).
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body::Body as _;
+use http_body_util::{BodyExt as _, Full};
 use sampan_util::bounded;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime_wasi_http::WasiBody;
 
-use super::router::plain;
 use crate::container::Container;
 
 /// The most bytes of all request bodies together, and of a command's output. A container with less memory gets a quarter
@@ -48,11 +49,22 @@ pub(super) fn too_large() -> Response<WasiBody> {
     plain(StatusCode::PAYLOAD_TOO_LARGE, "the request's body is too large\n")
 }
 
+/// A response of the node's own.
+pub(super) fn plain(status: StatusCode, text: &'static str) -> Response<WasiBody> {
+    full(status, Bytes::from_static(text.as_bytes()))
+}
+
+/// A response with a complete body.
+pub(super) fn full(status: StatusCode, body: Bytes) -> Response<WasiBody> {
+    let mut response = Response::new(Full::new(body).map_err(wasmtime_wasi_http::Error::from).boxed_unsync());
+    *response.status_mut() = status;
+    response
+}
+
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
 
-    use super::super::router::full;
     use super::*;
 
     #[tokio::test]

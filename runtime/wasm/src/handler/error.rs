@@ -1,8 +1,8 @@
 //! Why the HTTP server of a container cannot be set up.
 
-use super::settings::{REUSE_ANNOTATION, TIMEOUT_ANNOTATION};
-use crate::application::PatternError;
-use crate::mismatch::ForeignHandler;
+use super::pattern::PatternError;
+use super::{REUSE_ANNOTATION, TIMEOUT_ANNOTATION};
+use crate::guest::mismatch::ForeignHandler;
 
 /// An annotation is invalid, or a route names a component that cannot serve it.
 #[derive(Debug, thiserror::Error)]

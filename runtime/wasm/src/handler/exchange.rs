@@ -16,7 +16,7 @@ use http_body_util::BodyExt as _;
 use tokio::time::Instant;
 use wasmtime_wasi_http::{Error, WasiBody};
 
-use crate::requests::InFlightGuard;
+use crate::container::requests::InFlightGuard;
 
 /// How long a guest may go on after its client has left: one that notices a failed write ends by itself.
 const DISCONNECT_GRACE: Duration = Duration::from_secs(1);

@@ -4,34 +4,30 @@
 //! - [`serve`] accepts connections and speaks HTTP, [`admit`] limits their number, [`socket`] closes them;
 //! - [`addresses`] finds the handler of an address, for connections that the service proxy has accepted;
 //! - [`direct`] takes requests from this process without a connection;
-//! - [`router`] passes a request to a component: to its [`pool`] of instances, or to a command run by [`wagi`];
-//! - [`wait_queue`] holds the requests for which no instance fits, and [`exchange`] notices that a client has left;
-//! - [`serial`] runs guests without asynchronous functions, also those of [`spin_v1`], and [`read_ahead`] buffers
-//!   their responses;
-//! - [`bodies`] reads the requests of those guests and of commands, which need a whole body at once;
-//! - for the others, [`queue`] passes requests to idle instances, starts new ones up to a limit, and queues
-//!   all other requests;
-//! - [`worker`] is one instance: it serves requests until it has been idle for
-//!   a while.
+//! - [`router`] passes a request to a component, by the [`routes`] of a Spin application: to its [`pool`] of instances,
+//!   or to a command run by [`wagi`];
+//! - [`queue`] assigns requests to a pool's instances, and [`exchange`] notices that a client has left;
+//! - [`read_ahead`] buffers the responses of guests without asynchronous functions;
+//! - [`bodies`] reads the requests of commands and of [`spin_v1`], which need a whole body at once.
 
 mod addresses;
 mod admit;
 mod bodies;
+mod cgi;
 mod direct;
 mod error;
 mod exchange;
+mod pattern;
 mod pool;
 mod queue;
 mod read_ahead;
 mod router;
-mod serial;
+mod routes;
 mod serve;
 mod settings;
 mod socket;
 mod spin_v1;
 mod wagi;
-mod wait_queue;
-mod worker;
 
 use std::sync::Arc;
 
@@ -42,13 +38,16 @@ use tokio_util::task::TaskTracker;
 pub(crate) use self::addresses::HandlerAddresses;
 pub use self::direct::HandlerCall;
 pub(crate) use self::error::HandlerError;
-pub(crate) use self::router::{Callee, Router};
+use self::router::Router;
 pub(crate) use self::serve::listen;
 pub use self::settings::HandlerSettings;
-pub(crate) use self::spin_v1::SpinV1Pre;
-pub(crate) use self::wait_queue::WaitQueue;
 use crate::container::Container;
-use crate::instantiator::Instantiator;
+use crate::guest::Instantiator;
+
+/// The annotation with a container's own request timeout.
+const TIMEOUT_ANNOTATION: &str = "sampan.dev/request-timeout";
+/// The annotation that decides whether an instance serves further requests.
+const REUSE_ANNOTATION: &str = "sampan.dev/reuse-instances";
 
 /// The HTTP server of a running container.
 pub(crate) struct Handler {
@@ -73,7 +72,7 @@ impl Handler {
     ) -> Result<Self, HandlerError> {
         let gone = CancellationToken::new();
         let router = Arc::new(Router::new(container, components, settings, &gone)?);
-        container.router.get_or_init(|| Arc::downgrade(&router));
+        container.router.get_or_init(|| Arc::<Router>::downgrade(&router));
         Ok(Self {
             clients: Connections::new(container.account.node().share_for_connections()),
             container: container.clone(),

@@ -3,10 +3,8 @@
 use std::collections::VecDeque;
 use std::task::Waker;
 
-use super::pool::Job;
-
 /// The waiting requests and the idle instances of a handler.
-pub(super) struct Queue<J = Job> {
+pub(super) struct Queue<J> {
     waiting: VecDeque<J>,
     /// Idle instances. The one that became idle last is woken first, so that
     /// surplus ones stay idle until they end.
@@ -21,7 +19,7 @@ impl<J> Default for Queue<J> {
 }
 
 /// What happens to a request.
-pub(super) enum Assignment<J = Job> {
+pub(super) enum Assignment<J> {
     /// A new instance must be started for it.
     Start(J),
     /// It is queued, and this instance must be woken for it.

@@ -6,22 +6,23 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::header::{HOST, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Full};
 use sampan_images::application::{Application, RouteTarget};
 use tokio_util::sync::CancellationToken;
 use wasmtime_wasi_http::WasiBody;
 
-use super::bodies::BodyBudget;
+use super::bodies::{BodyBudget, full, plain};
 use super::pool::{Failure, Pool};
+use super::routes::{RouteMatch, Routes};
 use super::wagi::Wagi;
-use super::{HandlerError, HandlerSettings, WaitQueue};
-use crate::account::Shortage;
-use crate::application::{RouteMatch, Routes, is_internal_host};
+use super::{HandlerError, HandlerSettings};
+use crate::account::{Shortage, WaitQueue};
 use crate::container::Container;
-use crate::instantiator::Instantiator;
-use crate::program::RunMode;
+use crate::container::calls::{Callee, Components, is_internal_host};
+use crate::guest::Instantiator;
+use crate::guest::program::RunMode;
 
 /// The paths that Spin keeps for itself.
 const WELL_KNOWN: &str = "/.well-known/spin/";
@@ -31,20 +32,11 @@ const MAX_CALLERS: u64 = 16;
 const INSTANCES_PER_CALLER: u64 = 3;
 
 /// See the module's description.
-pub(crate) struct Router(RouterKind);
+pub(super) struct Router(RouterKind);
 
 enum RouterKind {
     Sole(Arc<Pool>),
     Application(Box<ApplicationRouter>),
-}
-
-/// The destination of a component's request within its application.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Callee {
-    /// The route of the request's path.
-    Application,
-    /// The component with this ID.
-    Component(String),
 }
 
 struct ApplicationRouter {
@@ -114,20 +106,6 @@ impl Router {
         }
     }
 
-    /// Responds to a request of one of the application's components; `None` if there is no such callee.
-    pub(crate) async fn call(
-        &self,
-        callee: &Callee,
-        request: Request<WasiBody>,
-    ) -> Option<Response<WasiBody>> {
-        let RouterKind::Application(routed) = &self.0 else { return None };
-        routed.has_calls.store(true, Relaxed);
-        let Callee::Component(id) = callee else { return Some(routed.route(request, None).await) };
-        let (_, target) = routed.components.iter().find(|(known, _)| known == id)?;
-        let matched = RouteMatch::everything(request.uri().path());
-        Some(target.respond(request, &matched, None).await)
-    }
-
     /// Wakes the idle instances, because the container ends.
     pub(super) fn wake_idle(&self) {
         let wake = |pool: &Pool| pool.queue.lock().drain_idle().into_iter().for_each(std::task::Waker::wake);
@@ -139,6 +117,23 @@ impl Router {
                 }
             }),
         }
+    }
+}
+
+impl Components for Router {
+    fn call<'a>(
+        &'a self,
+        callee: &'a Callee,
+        request: Request<WasiBody>,
+    ) -> BoxFuture<'a, Option<Response<WasiBody>>> {
+        Box::pin(async move {
+            let RouterKind::Application(routed) = &self.0 else { return None };
+            routed.has_calls.store(true, Relaxed);
+            let Callee::Component(id) = callee else { return Some(routed.route(request, None).await) };
+            let (_, target) = routed.components.iter().find(|(known, _)| known == id)?;
+            let matched = RouteMatch::everything(request.uri().path());
+            Some(target.respond(request, &matched, None).await)
+        })
     }
 }
 
@@ -299,16 +294,4 @@ fn failure(why: &Failure) -> Response<WasiBody> {
         Failure::TimedOut => plain(StatusCode::GATEWAY_TIMEOUT, "the handler timed out\n"),
         Failure::Failed => plain(StatusCode::INTERNAL_SERVER_ERROR, "the handler failed\n"),
     }
-}
-
-/// A response of the node's own.
-pub(super) fn plain(status: StatusCode, text: &'static str) -> Response<WasiBody> {
-    full(status, Bytes::from_static(text.as_bytes()))
-}
-
-/// A response with a complete body.
-pub(super) fn full(status: StatusCode, body: Bytes) -> Response<WasiBody> {
-    let mut response = Response::new(Full::new(body).map_err(wasmtime_wasi_http::Error::from).boxed_unsync());
-    *response.status_mut() = status;
-    response
 }

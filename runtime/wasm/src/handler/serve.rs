@@ -21,11 +21,10 @@ use tokio::time::Instant;
 use wasmtime_wasi_http::WasiBody;
 
 use super::Handler;
-use super::router::plain;
+use super::bodies::plain;
 use super::socket::Socket;
-use crate::container::Container;
-use crate::exit::Termination;
-use crate::host_ports::container_port;
+use crate::container::host_ports::container_port;
+use crate::container::{Container, Termination};
 
 /// How long a client may take to send the headers of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);

@@ -2,14 +2,9 @@
 
 use std::time::Duration;
 
-use super::HandlerError;
+use super::{HandlerError, REUSE_ANNOTATION, TIMEOUT_ANNOTATION};
 use crate::container::Container;
-use crate::instantiator::Instantiator;
-
-/// The annotation with a container's own request timeout.
-pub(super) const TIMEOUT_ANNOTATION: &str = "sampan.dev/request-timeout";
-/// The annotation that decides whether an instance serves further requests.
-pub(super) const REUSE_ANNOTATION: &str = "sampan.dev/reuse-instances";
+use crate::guest::Instantiator;
 
 /// The settings of all handlers.
 #[derive(Clone, Debug)]

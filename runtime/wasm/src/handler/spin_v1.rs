@@ -1,17 +1,16 @@
 //! The HTTP handler of Spin 1, which spin-redirect exports: one call takes a whole request and returns a whole response.
-//! Its instances run in [`super::serial`], after [`super::bodies`] has read the request's body.
+//! Its instances run in the [pool](super::pool), after [`super::bodies`] has read the request's body.
 
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderName, HeaderValue, StatusCode};
-use sampan_images::{SPIN_V1_HANDLER, SPIN_V1_INTERFACE};
 use sampan_util::bounded;
-use wasmtime::component::{ComponentExportIndex, ComponentType, InstancePre, Lift, Lower, TypedFunc};
+use wasmtime::component::{ComponentType, Lift, Lower, TypedFunc};
 use wasmtime::{Result, Store, format_err};
 use wasmtime_wasi_http::WasiBody;
 
-use super::bodies::MAX_BODY_BYTES;
-use super::router::{full, plain};
+use super::bodies::{MAX_BODY_BYTES, full, plain};
 use crate::guest::Guest;
+use crate::guest::program::SpinV1Pre;
 
 type Pairs = Vec<(String, String)>;
 
@@ -54,33 +53,15 @@ struct Response {
     body: Option<Vec<u8>>,
 }
 
-/// A linked component with such a handler.
-pub(crate) struct SpinV1Pre {
-    pre: InstancePre<Guest>,
-    export: ComponentExportIndex,
-}
-
 /// The handler of an instance.
 pub(super) struct SpinV1(TypedFunc<(Request,), (Response,)>);
 
-impl SpinV1Pre {
-    /// `None` if the component exports the handler neither as our import makes it, nor as Spin's tools do.
-    pub(crate) fn new(pre: &InstancePre<Guest>) -> Option<Self> {
-        let component = pre.component();
-        let export = match component.get_export_index(None, SPIN_V1_INTERFACE) {
-            Some(interface) => component.get_export_index(Some(&interface), "handle-request"),
-            None => component.get_export_index(None, SPIN_V1_HANDLER),
-        };
-        Some(Self { pre: pre.clone(), export: export? })
-    }
-
-    pub(super) async fn instantiate(&self, store: &mut Store<Guest>) -> Result<SpinV1> {
-        let instance = self.pre.instantiate_async(&mut *store).await?;
-        instance.get_typed_func(store, self.export).map(SpinV1)
-    }
-}
-
 impl SpinV1 {
+    pub(super) async fn instantiate(linked: &SpinV1Pre, store: &mut Store<Guest>) -> Result<Self> {
+        let instance = linked.pre.instantiate_async(&mut *store).await?;
+        instance.get_typed_func(store, linked.export).map(Self)
+    }
+
     /// Calls the guest. After an error, the instance must be dropped.
     pub(super) async fn call(
         &self,

@@ -12,13 +12,13 @@ use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p2::pipe::{MemoryInputPipe, MemoryOutputPipe};
 use wasmtime_wasi_http::WasiBody;
 
-use super::bodies;
+use super::bodies::{self, full};
+use super::cgi;
 use super::pool::{Failure, Pool, is_overload};
-use super::router::full;
-use crate::application::{RouteMatch, cgi};
-use crate::command;
-use crate::cpu::CpuMetered;
-use crate::program::RunMode;
+use super::routes::RouteMatch;
+use crate::account::CpuMetered;
+use crate::guest::instance;
+use crate::guest::program::RunMode;
 
 /// A command that serves a route.
 pub(super) struct Wagi {
@@ -44,7 +44,7 @@ impl Wagi {
         let exchange = async {
             let Some((body, _room)) = pool.bodies.read(body, limit).await else { return Ok(None) };
             let run = self.run(&head, (matched, client), (body, limit), &has_instance);
-            CpuMetered::new(run, &pool.container).await.map(Some)
+            CpuMetered::new(run, &pool.container.account).await.map(Some)
         };
         let output = match tokio::time::timeout(pool.settings.request_timeout, exchange).await {
             Ok(Ok(Some(output))) => output,
@@ -88,7 +88,7 @@ impl Wagi {
         let RunMode::Command(pre) = &component.program.fastest().run else {
             wasmtime::bail!("the component is not a command");
         };
-        let ended = command::execute(pre, start).await;
+        let ended = instance::execute(pre, start).await;
         let output = output.contents();
         match ended {
             _ if output.len() >= limit => {

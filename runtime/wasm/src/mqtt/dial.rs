@@ -13,16 +13,12 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use wasmtime_wasi_http::Error as HttpError;
 
 use super::error::{ConnectionError, DialError};
-use super::{Broker, Error, Variables};
-use crate::container::Container;
+use super::{Broker, Error, TLS_DIRECTORY, Variables};
+use crate::container::{Container, Launch};
 use crate::fs::inside;
-use crate::launch::Launch;
 use crate::net::PodNet;
-use crate::outgoing::Client;
-use crate::tls::Settings;
+use crate::outgoing::tls::Settings;
 
-/// The variable that names a directory with `ca.crt`, `tls.crt` and `tls.key`.
-pub(super) const TLS_DIRECTORY: &str = "SAMPAN_MQTT_TLS_DIR";
 /// The most bytes of a file with certificates or a key.
 const MAX_FILE_BYTES: usize = 1 << 20;
 
@@ -44,7 +40,7 @@ pub(super) async fn open(
         // The files are read for each connection, so that a renewed Secret needs no restart.
         let mut settings = launch.blocking(tls_settings).await?;
         settings.alpn = broker.protocol_name().map(str::to_owned);
-        let config = Client::of(container)?.tls_config(&settings).await;
+        let config = container.http_client()?.tls_config(&settings).await;
         let config = Arc::new(config.map_err(|error| io::Error::other(chain(&error)))?);
         let name = ServerName::try_from(broker.host.trim_matches(['[', ']']).to_owned());
         TlsConnector::from(config).connect(name.map_err(io::Error::other)?, stream).await

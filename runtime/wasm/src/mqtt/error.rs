@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use sampan_mqtt_wire::reason;
 
-use super::dial::TLS_DIRECTORY;
-use super::{Broker, SettingError};
+use super::{Broker, SettingError, TLS_DIRECTORY};
 
 /// A failure, by the error code that a guest gets for it.
 #[derive(Clone, Debug, thiserror::Error)]

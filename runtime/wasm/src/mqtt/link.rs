@@ -14,8 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::error::{ConnectionError, DialError, Refusal, Unsupported};
 use super::{Broker, Error, dial, max_message_bytes};
-use crate::container::Container;
-use crate::launch::Launch;
+use crate::container::{Container, Launch};
 
 /// Reason codes from here on are failures.
 pub(crate) const FAILED: u8 = 0x80;

@@ -2,7 +2,7 @@
 //!
 //! - [`broker`] reads a broker's address and login;
 //! - [`dial`] opens a stream to it, and [`link`] carries packets on that stream;
-//! - [`publisher`] sends messages and requests, and [`outbound`] follows them on a connection; those who receive messages are in [`crate::trigger`];
+//! - [`publisher`] sends messages and requests, and [`outbound`] follows them on a connection; those who receive messages are in [`crate::messages`];
 //! - [`subject`] names topics as `wasmcloud:messaging` does.
 
 mod broker;
@@ -20,6 +20,8 @@ pub(crate) use self::outbound::{Command, FIRST_PUBLISH_ID, Outbound};
 pub(crate) use self::publisher::{Publisher, Publishers};
 use crate::container::Container;
 
+/// The variable that names a directory with `ca.crt`, `tls.crt` and `tls.key`.
+const TLS_DIRECTORY: &str = "SAMPAN_MQTT_TLS_DIR";
 /// The bounds of a container's largest message.
 const MIN_MESSAGE_BYTES: usize = 64 << 10;
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;

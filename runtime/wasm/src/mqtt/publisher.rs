@@ -16,9 +16,8 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::error::{ConnectionError, Unsupported};
 use super::outbound::ReplySender;
 use super::{Broker, Command, Error, Event, Link, Outbound, ReadMode, Session, max_message_bytes};
-use crate::container::Container;
-use crate::cpu::CpuMetered;
-use crate::launch::Launch;
+use crate::account::CpuMetered;
+use crate::container::{Container, Launch};
 
 /// How long a call waits for the broker to take its message.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,13 +32,17 @@ const MAX_UNUSED: usize = 4;
 pub(crate) struct Publishers {
     /// The most recently used one first.
     known: Mutex<Vec<Arc<Publisher>>>,
-    /// The connections of its subscribers, each with its client ID.
-    subscribers: Mutex<Vec<(Broker, String, mpsc::Sender<Command>)>>,
+    subscribers: Arc<Subscribers>,
 }
+
+/// The connections of a container's subscribers, each with its client ID.
+type Subscribers = Mutex<Vec<(Broker, String, mpsc::Sender<Command>)>>;
 
 /// A container's way to publish to one broker.
 pub(crate) struct Publisher {
     broker: Broker,
+    /// Those of its container, if that has [`Publishers`].
+    subscribers: Option<Arc<Subscribers>>,
     /// The task of its own connection.
     connection: Mutex<Option<mpsc::Sender<Command>>>,
 }
@@ -56,9 +59,13 @@ struct Connection {
 
 impl Publishers {
     /// Directs what a container publishes to a subscriber's connection, until the result is dropped.
-    pub(crate) fn attach(container: &Container, broker: &Broker, client_id: &str) -> mpsc::Receiver<Command> {
+    pub(crate) fn attach(
+        publishers: Option<&Self>,
+        broker: &Broker,
+        client_id: &str,
+    ) -> mpsc::Receiver<Command> {
         let (commands, received) = mpsc::channel(1);
-        if let Some(Self { known, subscribers }) = container.host.as_ref().map(|host| &host.publishers) {
+        if let Some(Self { known, subscribers }) = publishers {
             for publisher in known.lock().iter().filter(|known| known.can_use(broker, client_id)) {
                 publisher.connection.lock().take();
             }
@@ -72,10 +79,11 @@ impl Publishers {
 
 impl Publisher {
     /// The container's publisher for a broker.
-    pub(crate) fn of(container: &Container, broker: Broker) -> Arc<Self> {
-        let new = |broker| Arc::new(Self { broker, connection: Mutex::default() });
-        let Some(host) = &container.host else { return new(broker) };
-        let mut all = host.publishers.known.lock();
+    pub(crate) fn of(publishers: Option<&Publishers>, broker: Broker) -> Arc<Self> {
+        let subscribers = publishers.map(|publishers| publishers.subscribers.clone());
+        let new = |broker| Arc::new(Self { broker, subscribers, connection: Mutex::default() });
+        let Some(publishers) = publishers else { return new(broker) };
+        let mut all = publishers.known.lock();
         let publisher = match all.iter().position(|known| known.broker == broker) {
             Some(index) => all.remove(index),
             None => new(broker),
@@ -174,8 +182,8 @@ impl Publisher {
         container: &Arc<Container>,
         launch: &Arc<Launch>,
     ) -> Result<mpsc::Sender<Command>, Error> {
-        if let Some(host) = &container.host {
-            let subscribers = host.publishers.subscribers.lock();
+        if let Some(subscribers) = &self.subscribers {
+            let subscribers = subscribers.lock();
             let mut open = subscribers.iter().filter(|(_, _, commands)| !commands.is_closed());
             if let Some((_, _, commands)) = open.find(|(broker, id, _)| self.can_use(broker, id)) {
                 return Ok(commands.clone());
@@ -198,7 +206,7 @@ impl Publisher {
             commands: received,
         };
         let run = container.ended.clone().run_until_cancelled_owned(connection.run());
-        sampan_util::spawn(CpuMetered::new(async { _ = run.await }, container));
+        sampan_util::spawn(CpuMetered::new(async { _ = run.await }, &container.account));
         Ok(current.insert(commands).clone())
     }
 

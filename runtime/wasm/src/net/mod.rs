@@ -11,11 +11,10 @@
 mod names;
 mod namespace;
 mod no_delay;
-mod p2;
-mod p3;
 mod resolve;
 #[cfg(test)]
 mod tests;
+pub(crate) mod traffic;
 mod udp_flows;
 mod view;
 
@@ -30,14 +29,15 @@ use async_trait::async_trait;
 use sampan_cri::{DnsConfig, PodRef, SandboxConfig};
 use sampan_resources::ports;
 pub use sampan_resources::ports::Transport;
+use tokio::net::{TcpListener, TcpSocket};
 use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::sockets::SocketAddrUse;
 
 use self::names::own_names;
-pub(crate) use self::p2::VERSION as P2_VERSION;
-pub(crate) use self::p2::lower as lower_p2;
-pub(crate) use self::p3::VERSION as P3_VERSION;
 pub use self::resolve::{HostNetwork, ResolveError};
+
+/// How many connections may wait to be accepted.
+const BACKLOG: u32 = 1024;
 
 /// The node's network for pods: resolves names, and allows or forbids connections. The default is
 /// [`HostNetwork`].
@@ -253,7 +253,7 @@ impl PodNet {
     }
 
     /// The destination for an address that a guest passes to a socket. One that WASI forbids stays, and is refused.
-    fn socket_target(&self, named: SocketAddr, transport: Transport) -> SocketAddr {
+    pub(crate) fn socket_target(&self, named: SocketAddr, transport: Transport) -> SocketAddr {
         if named.ip().is_unspecified() || named.ip() != named.ip().to_canonical() || named.port() == 0 {
             return named;
         }
@@ -265,7 +265,7 @@ impl PodNet {
     }
 
     /// The address for a socket that listens without a bind; `None`: the kernel chooses.
-    fn implicit_listen_address(&self, wildcard: IpAddr) -> Option<SocketAddr> {
+    pub(crate) fn implicit_listen_address(&self, wildcard: IpAddr) -> Option<SocketAddr> {
         if self.host_network { None } else { Some(SocketAddr::new(self.loopback(wildcard)?, 0)) }
     }
 
@@ -397,6 +397,20 @@ impl PodNet {
     }
 }
 
+/// Listens on an address.
+///
+/// # Errors
+/// When the address is not available; the error names it.
+pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let bound = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    bound().map_err(|error| io::Error::new(error.kind(), format!("listen on {address}: {error}")))
+}
+
 /// Whether the address is the wildcard address with port 0.
 fn is_any(address: SocketAddr) -> bool {
     address.ip().is_unspecified() && address.port() == 0
@@ -429,22 +443,4 @@ fn is_localhost(ip: IpAddr) -> bool {
         IpAddr::V4(ip) => ip == Ipv4Addr::LOCALHOST,
         IpAddr::V6(ip) => ip.is_loopback(),
     }
-}
-
-/// Replaces the standard functions for sockets and names by the pod's.
-///
-/// # Errors
-/// When the linker does not have the standard functions.
-pub(crate) fn add_to_linker(
-    linker: &mut wasmtime::component::Linker<crate::guest::Guest>,
-) -> wasmtime::Result<()> {
-    linker.allow_shadowing(true);
-    crate::traffic::add_to_linker(linker)?;
-    p2::add_to_linker(linker)?;
-    if linker.engine().get_concurrency_support() {
-        p3::add_to_linker(linker)?;
-    }
-    namespace::add_to_linker(linker)?;
-    linker.allow_shadowing(false);
-    Ok(())
 }

@@ -12,16 +12,8 @@ use std::sync::Arc;
 
 use sampan_cri::SandboxConfig;
 use tokio::net::TcpListener;
-use wasmtime::StoreContextMut;
-use wasmtime::component::Linker;
-use wasmtime_wasi::p2::bindings::sockets::{network, tcp_create_socket, udp_create_socket};
-use wasmtime_wasi::p3::bindings::sockets::types::{self, HostTcpSocket, HostUdpSocket};
-use wasmtime_wasi::sockets::WasiSocketsView as _;
 
-use super::{PodConnectivity, PodNet, Transport, p2, p3};
-use crate::account::{Shortage, reserve_descriptor};
-use crate::guest::Guest;
-use crate::host_ports::bind;
+use super::{PodConnectivity, PodNet, Transport, bind};
 use crate::system::{enter_network_namespace as enter, own_network_namespace};
 
 /// A pod's network namespace, and the node's to return to.
@@ -65,7 +57,8 @@ impl PodNet {
         Ok(create())
     }
 
-    async fn inside_async<T>(&self, create: impl Future<Output = T>) -> io::Result<T> {
+    /// The same for a future.
+    pub(crate) async fn inside_async<T>(&self, create: impl Future<Output = T>) -> io::Result<T> {
         let mut create = pin!(create);
         std::future::poll_fn(|cx| self.inside(|| create.as_mut().poll(cx))?.map(Ok)).await
     }
@@ -85,57 +78,4 @@ impl PodNet {
         let all = if address.is_ipv4() { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address };
         self.inside(|| bind(all))?
     }
-}
-
-type Store<'a> = StoreContextMut<'a, Guest>;
-
-/// Replaces the functions of WASI 0.2 and 0.3 that create sockets: each counts as a descriptor of the container.
-pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
-    let mut tcp = linker.instance(&format!("wasi:sockets/tcp-create-socket@{}", p2::VERSION))?;
-    tcp.func_wrap("create-tcp-socket", |mut store: Store<'_>, (family,): (network::IpAddressFamily,)| {
-        if !reserve_descriptor(&mut store) {
-            return Ok((Err(network::ErrorCode::NewSocketLimit),));
-        }
-        let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
-        p2::lower(net.inside(|| tcp_create_socket::Host::create_tcp_socket(&mut sockets, family))?)
-    })?;
-    let mut udp = linker.instance(&format!("wasi:sockets/udp-create-socket@{}", p2::VERSION))?;
-    udp.func_wrap_async(
-        "create-udp-socket",
-        |mut store: Store<'_>, (family,): (network::IpAddressFamily,)| {
-            Box::new(async move {
-                if !reserve_descriptor(&mut store) {
-                    return Ok((Err(network::ErrorCode::NewSocketLimit),));
-                }
-                let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
-                p2::lower(
-                    net.inside_async(udp_create_socket::Host::create_udp_socket(&mut sockets, family))
-                        .await?,
-                )
-            })
-        },
-    )?;
-    let mut both = linker.instance(&format!("wasi:sockets/types@{}", p3::VERSION))?;
-    both.func_wrap(
-        "[static]tcp-socket.create",
-        |mut store: Store<'_>, (family,): (types::IpAddressFamily,)| {
-            if !reserve_descriptor(&mut store) {
-                return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
-            }
-            let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
-            p3::lower(net.inside(|| HostTcpSocket::create(&mut sockets, family))?)
-        },
-    )?;
-    both.func_wrap_async(
-        "[static]udp-socket.create",
-        |mut store: Store<'_>, (family,): (types::IpAddressFamily,)| {
-            Box::new(async move {
-                if !reserve_descriptor(&mut store) {
-                    return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
-                }
-                let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
-                p3::lower(net.inside_async(HostUdpSocket::create(&mut sockets, family)).await?)
-            })
-        },
-    )
 }

@@ -13,7 +13,6 @@ use sampan_resources::ports;
 use tokio::net::TcpStream;
 
 use super::{PodNet, Transport, is_any, is_localhost};
-use crate::guest::Guest;
 
 /// A loopback address that no node gives to a pod or a service.
 const UNUSED: Ipv4Addr = Ipv4Addr::new(127, 255, 255, 254);
@@ -59,12 +58,12 @@ impl PodNet {
     ///
     /// # Errors
     /// When the node has no port for it.
-    pub(super) fn socket_address(&self, public: SocketAddr) -> io::Result<SocketAddr> {
+    pub(crate) fn socket_address(&self, public: SocketAddr) -> io::Result<SocketAddr> {
         if self.host_network { Ok(public) } else { self.network.socket_address(public) }
     }
 
     /// The address that one end of the pod's socket stands for.
-    pub(super) fn cluster_address(&self, end: SocketAddr, transport: Transport) -> SocketAddr {
+    pub(crate) fn cluster_address(&self, end: SocketAddr, transport: Transport) -> SocketAddr {
         if self.host_network {
             ports::open_address(transport, end)
         } else {
@@ -78,12 +77,41 @@ impl PodNet {
     }
 
     /// What a guest sees as the sender of a datagram.
-    pub(super) fn shown_sender(&self, sender: SocketAddr) -> SocketAddr {
+    pub(crate) fn shown_sender(&self, sender: SocketAddr) -> SocketAddr {
         self.shown_remote(self.cluster_address(sender, Transport::Udp), None)
     }
 
+    /// A guest's bind has succeeded: `named` is what it has asked for, `target` what the socket was to get, and `bound`
+    /// what that has. `owner` keeps the address open.
+    pub(crate) fn after_bind(
+        &self,
+        named: SocketAddr,
+        target: SocketAddr,
+        bound: SocketAddr,
+        transport: Transport,
+        owner: &ports::Owner,
+    ) {
+        if transport == Transport::Tcp {
+            super::no_delay::set(bound.port());
+        }
+        if transport == Transport::Udp && !self.host_network {
+            if named.port() != 0 {
+                self.udp_ports.add(named.port());
+            } else if is_any(target) {
+                self.network.record_datagram_socket(bound.port());
+            }
+        }
+        // A pod's client on the wildcard address gets replies at the pod's address, if that is translated.
+        let own = self
+            .own(target.ip())
+            .filter(|own| is_any(target) && !self.host_network && ports::is_translated(*own));
+        let address = own.map_or(target, |own| SocketAddr::new(own, 0));
+        let address = ports::record(transport, address, bound, Some(owner));
+        self.record_bind(named.ip(), if own.is_some() { bound } else { address }, transport);
+    }
+
     /// A socket was bound to `bound`, because the guest has named `named`: to bind it, or as a destination.
-    pub(super) fn record_bind(&self, named: IpAddr, bound: SocketAddr, transport: Transport) {
+    pub(crate) fn record_bind(&self, named: IpAddr, bound: SocketAddr, transport: Transport) {
         if !self.host_network && self.addresses.contains(&bound.ip()) {
             self.loopback_ports.set(self.network.public_address(bound).port(), named);
             self.sends_from_own_address.fetch_or(transport == Transport::Udp, Relaxed);
@@ -98,12 +126,12 @@ impl PodNet {
     }
 
     /// What a guest sees as the address of a socket that is bound to `bound`, and perhaps connected.
-    pub(super) fn shown_local(&self, bound: SocketAddr, remote: Option<SocketAddr>) -> SocketAddr {
+    pub(crate) fn shown_local(&self, bound: SocketAddr, remote: Option<SocketAddr>) -> SocketAddr {
         if self.host_network { bound } else { self.shown(self.network.public_address(bound), remote) }
     }
 
     /// What a guest sees as the address of a peer. `bound` is the address of a socket that is connected to it.
-    pub(super) fn shown_remote(&self, remote: SocketAddr, bound: Option<SocketAddr>) -> SocketAddr {
+    pub(crate) fn shown_remote(&self, remote: SocketAddr, bound: Option<SocketAddr>) -> SocketAddr {
         if self.host_network || !self.is_own(remote.ip()) {
             return remote;
         }
@@ -126,7 +154,7 @@ impl PodNet {
     }
 
     /// A message for users if a bind to the pod's address fails because of a program of the machine.
-    pub(super) fn explain_conflict(&self, address: SocketAddr, transport: Transport) -> Option<String> {
+    pub(crate) fn explain_conflict(&self, address: SocketAddr, transport: Transport) -> Option<String> {
         if self.host_network || !self.addresses.contains(&address.ip()) || ports::is_translated(address.ip())
         {
             return None;
@@ -142,39 +170,6 @@ impl PodNet {
                  that program to the machine's own addresses, or run the node as root on a kernel with nftables"
             )
         })
-    }
-}
-
-/// Ends a guest's bind: `named` is what the guest has asked for, `target` what the socket was to get, and `bound` what
-/// it has, if the bind has succeeded.
-pub(super) fn after_bind(
-    guest: &Guest,
-    named: SocketAddr,
-    target: SocketAddr,
-    bound: Option<SocketAddr>,
-    transport: Transport,
-) {
-    if let Some(bound) = bound {
-        let net = guest.net();
-        if transport == Transport::Tcp {
-            super::no_delay::set(bound.port());
-        }
-        if transport == Transport::Udp && !net.host_network {
-            if named.port() != 0 {
-                net.udp_ports.add(named.port());
-            } else if is_any(target) {
-                net.network.record_datagram_socket(bound.port());
-            }
-        }
-        // A pod's client on the wildcard address gets replies at the pod's address, if that is translated.
-        let own = net
-            .own(target.ip())
-            .filter(|own| is_any(target) && !net.host_network && ports::is_translated(*own));
-        let address = own.map_or(target, |own| SocketAddr::new(own, 0));
-        let address = ports::record(transport, address, bound, Some(&guest.ports));
-        net.record_bind(named.ip(), if own.is_some() { bound } else { address }, transport);
-    } else if let Some(message) = guest.net().explain_conflict(target, transport) {
-        guest.container().account.warn_about_sockets("PortUnavailable", &message);
     }
 }
 

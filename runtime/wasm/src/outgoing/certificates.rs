@@ -11,9 +11,10 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 
+use super::tls::{Settings, TlsConfigError};
+use crate::account::FileThreads;
 use crate::account::heap::Owner;
-use crate::fs::{FileThreads, MaterialisedFiles, inside};
-use crate::tls::{Settings, TlsConfigError};
+use crate::fs::{MaterialisedFiles, inside};
 
 const SERVICE_ACCOUNT_CA: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
 /// The maximum size of a file, and of all files in one directory.
@@ -35,7 +36,7 @@ static MACHINE: LazyLock<Trust> = LazyLock::new(|| {
 });
 
 /// Where a container's CA certificates are.
-pub(super) struct Certificates {
+pub(crate) struct Certificates {
     sources: Arc<Sources>,
     threads: FileThreads,
     /// The address of the API server in its environment.
@@ -61,7 +62,7 @@ struct Defaults {
 
 impl Certificates {
     /// Takes the paths from a container's variables; reads nothing yet.
-    pub(super) fn new(
+    pub(crate) fn new(
         variable: impl Fn(&str) -> Option<String>,
         working_dir: &str,
         files: MaterialisedFiles,

@@ -17,9 +17,9 @@ use wasmtime_wasi_http::Error;
 
 use super::pool::OpenedStream;
 use super::request::Target;
+use super::tls::Settings;
 use super::{Client, dial};
 use crate::net::PodNet;
-use crate::tls::Settings;
 
 impl Client {
     /// Connects to a target, through its proxy if it has one. The pod must be allowed to connect to the proxy like to

@@ -109,7 +109,12 @@ impl Node {
         Client {
             net: Arc::new(PodNet::new(&config, self.clone())),
             proxies: Proxies::from_variables(variable),
-            certificates: Certificates::new(variable, "/etc", files, crate::fs::FileThreads::new().unwrap()),
+            certificates: Certificates::new(
+                variable,
+                "/etc",
+                files,
+                crate::account::FileThreads::new().unwrap(),
+            ),
             pool: Pool::new(self.clone(), self.ended.clone()),
         }
     }

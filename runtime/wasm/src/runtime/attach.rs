@@ -6,10 +6,10 @@ use sampan_cri::{ContainerId, RuntimeError, Streams};
 
 use super::Inner;
 use super::exec::{InputEnd, Keyboard, drain, feed};
+use crate::command::is_interactive_shell;
 use crate::container::Container;
-use crate::exec::is_interactive_shell;
 use crate::logs::Source;
-use crate::output::Session;
+use crate::stdio::output::Session;
 
 /// For a container with `stdinOnce`: ends its input when the session ends.
 struct StdinOnceGuard<'a>(&'a Container);
@@ -28,7 +28,8 @@ impl Inner {
         id: &ContainerId,
         streams: Streams,
     ) -> Result<(), RuntimeError> {
-        let (container, _) = self.running_container(id)?;
+        let (linked, _) = self.running_container(id)?;
+        let container = linked.container.clone();
         let Streams { stdin, stdout, stderr, .. } = streams;
         let session = Session::default();
         let _joined = container.sessions.join(session.clone());

@@ -6,12 +6,11 @@ use std::path::PathBuf;
 
 use tokio::task::JoinError;
 
-use super::ArtifactSourceError;
-use crate::application::ApplicationError;
+use super::application::ApplicationError;
+use super::triggers::TriggerError;
 use crate::fs::PlanError;
+use crate::guest::mismatch::ForeignHandler;
 use crate::handler::HandlerError;
-use crate::mismatch::ForeignHandler;
-use crate::trigger::TriggerError;
 
 /// Why a container that was created cannot run.
 #[derive(Debug, thiserror::Error)]
@@ -42,19 +41,4 @@ pub(super) enum MountError {
     Inaccessible { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Plan(#[from] PlanError),
-}
-
-/// Why a module did not become a linked program.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum LoadError {
-    #[error("the node is stopping")]
-    Stopping,
-    #[error(transparent)]
-    Read(#[from] io::Error),
-    #[error(transparent)]
-    Source(#[from] ArtifactSourceError),
-    #[error("{0:#}")]
-    Link(wasmtime::Error),
-    #[error(transparent)]
-    Task(#[from] JoinError),
 }

@@ -8,27 +8,22 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, TryFutureExt as _};
 use parking_lot::Mutex;
 use sampan_cri::{ContainerId, ContainerState, Input, Output, RuntimeError, Streams, TerminalSizes};
+use sampan_images::Digest;
+use sampan_images::single_flight::SingleFlight;
 use sampan_util::error::chain;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Inner, LoadError};
-use crate::command;
-use crate::container::Container;
-use crate::exec::file::{self, Executable};
-use crate::exec::terminal::{Effect, Terminal};
-use crate::exec::{is_interactive_shell, is_own};
-use crate::exit::Termination;
-use crate::launch::{Launch, Stdio};
-use crate::output::PipeStream;
-use crate::pipe::Pipe;
-use crate::profile;
-use crate::program::{Program, RunMode};
-use crate::stdin::Stdin;
-use crate::toolbox;
-use sampan_images::Digest;
-use sampan_images::single_flight::SingleFlight;
+use super::Inner;
+use super::linked::LinkedContainer;
+use crate::command::file::{self, Executable};
+use crate::command::{self, is_interactive_shell, is_own, toolbox};
+use crate::container::{Container, Launch, Termination, profile};
+use crate::guest::program::{LoadError, Program, RunMode};
+use crate::stdio::output::PipeStream;
+use crate::stdio::terminal::{Effect, Terminal};
+use crate::stdio::{Pipe, Stdin, Stdio};
 
 /// How many bytes are copied at a time.
 const COPY_BUFFER_BYTES: usize = 32 << 10;
@@ -104,7 +99,8 @@ impl Inner {
         command: Vec<String>,
         streams: Streams,
     ) -> Result<i32, RuntimeError> {
-        let (container, own) = self.running_container(id)?;
+        let (linked, own) = self.running_container(id)?;
+        let container = linked.container.clone();
         if let Some((_, arguments)) = command.split_first().filter(|(name, _)| *name == profile::COMMAND) {
             return Ok(write_profile(&container, arguments, streams).await);
         }
@@ -133,7 +129,7 @@ impl Inner {
             Stdin::closed()
         };
         let interrupt = CancellationToken::new();
-        let guest = self.spawn(&container, program, launch, (input.clone(), outputs), &interrupt)?;
+        let guest = self.spawn(linked, program, launch, (input.clone(), outputs), &interrupt)?;
         let carried = async {
             let (guest, (), ()) = tokio::join!(guest, drain(&out, stdout), drain(&err, stderr));
             guest.unwrap_or_else(|error| Termination::Trap(134, error.to_string()))
@@ -167,24 +163,25 @@ impl Inner {
     pub(super) fn running_container(
         &self,
         id: &ContainerId,
-    ) -> Result<(Arc<Container>, Arc<Program>), RuntimeError> {
-        let container = self.container(id)?;
-        match (container.state(), container.program()) {
-            (ContainerState::Running { .. }, Some(program)) => Ok((container, program)),
+    ) -> Result<(Arc<LinkedContainer>, Arc<Program>), RuntimeError> {
+        let linked = self.linked(id)?;
+        match (linked.container.state(), linked.program()) {
+            (ContainerState::Running { .. }, Some(program)) => Ok((linked, program)),
             _ => Err(RuntimeError::Start { why: "the container is not running".to_owned() }),
         }
     }
 
     fn spawn(
         &self,
-        container: &Arc<Container>,
+        linked: Arc<LinkedContainer>,
         program: Arc<Program>,
         mut launch: Launch,
         (stdin, outputs): (Stdin, Outputs),
         interrupt: &CancellationToken,
     ) -> Result<AbortOnDropHandle<Termination>, RuntimeError> {
-        let command_slot = super::start::take_command(container)?;
-        let (container, interrupt) = (container.clone(), interrupt.clone());
+        let container = linked.container.clone();
+        let command_slot = super::start::take_command(&container)?;
+        let interrupt = interrupt.clone();
         let (number, signalled) = container.commands.add(launch.command_line());
         launch.number = number;
         let launch = Arc::new(launch);
@@ -196,9 +193,9 @@ impl Inner {
             let streams = Stdio { stdin, stdout: output(&outputs.stdout), stderr: output(stderr) };
             let ended = match &program.run {
                 RunMode::Command(pre) => tokio::select! {
-                    ended = command::call(&container, pre, &launch, streams) => match ended {
+                    ended = command::call(&container, linked.host.clone(), pre, &launch, streams) => match ended {
                         // The container is ending, and has removed the files that the command needs.
-                        Termination::Trap(..) if container.program().is_none() => Termination::Killed,
+                        Termination::Trap(..) if linked.program().is_none() => Termination::Killed,
                         ended => ended,
                     },
                     () = container.ended.cancelled() => Termination::Killed,
@@ -210,7 +207,7 @@ impl Inner {
                 }
             };
             if let Some(text) = ended.log_line() {
-                stderr.push(crate::output::translate_newlines(format!("{text}\n").into(), terminal));
+                stderr.push(crate::stdio::output::translate_newlines(format!("{text}\n").into(), terminal));
             }
             drop((outputs, command_slot));
             ended
@@ -284,7 +281,11 @@ impl Inner {
         self.link(sampan_images::TOOLBOX, &artifact)
     }
 
-    fn link(&self, key: &str, artifact: &crate::artifact::Artifact) -> Result<Arc<Program>, LoadError> {
+    fn link(
+        &self,
+        key: &str,
+        artifact: &sampan_engine::artifact::Artifact,
+    ) -> Result<Arc<Program>, LoadError> {
         let program = self.programs.link(key, artifact).map_err(LoadError::Link)?;
         self.recent.touch(&program);
         Ok(program)

@@ -8,28 +8,25 @@ use futures::future::BoxFuture;
 use sampan_cri::{
     ContainerConfig, ContainerEvent, ContainerId, Mount, PodRef, RuntimeError, SandboxConfig, SandboxId,
 };
+use sampan_engine::engine::Tier;
 use sampan_resources::Lease;
 use sampan_util::error::chain;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::error::{LoadError, MountError, StartError};
-use super::{ContainerEntry, Inner, io_error, not_found, random_id};
-use crate::account::{Account, MemoryFiles, WarningSink};
-use crate::container::{Container, ContainerParts};
-use crate::engine::Tier;
-use crate::exit::Termination;
-use crate::fs::{FileThreads, Kind, NameFiles, Plan, Workload, plan};
+use super::error::{MountError, StartError};
+use super::later_addresses::LaterAddresses;
+use super::linked::LinkedContainer;
+use super::{ContainerEntry, Inner, application, io_error, not_found, random_id, triggers};
+use crate::account::{Account, FileThreads, MemoryFiles, WarningSink, Workload};
+use crate::command;
+use crate::container::{Container, ContainerParts, Launch, Termination, host_ports};
+use crate::fs::{Kind, NameFiles, Plan, plan};
+use crate::guest::program::{LoadError, Program};
+use crate::guest::{HostState, Instantiator, SqliteLoader};
 use crate::handler::{Handler, listen};
-use crate::host::{HostState, sqlite};
-use crate::host_ports;
-use crate::instantiator::Instantiator;
-use crate::later_addresses::LaterAddresses;
-use crate::launch::Launch;
 use crate::logs::Log;
 use crate::net::PodNet;
-use crate::program::Program;
 use crate::record::ContainerRecord;
-use crate::{application, command, trigger};
 
 /// How long a command that declares a port may take to listen before its pod gets an event.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,10 +82,12 @@ impl Inner {
                 return Err(RuntimeError::Invalid { why: "the sandbox has been stopped".into() });
             }
             let files = config.memory_volumes.clone().map(|volumes| {
+                let mounted = self.volumes.clone();
+                let unlinked = Box::new(move |directory: &Path| mounted.unlinked(directory));
                 found
                     .files
                     .get_or_insert_with(|| {
-                        Arc::new(MemoryFiles::new(self.account.clone(), volumes, self.volumes.clone()))
+                        Arc::new(MemoryFiles::new(self.account.clone(), volumes, unlinked))
                     })
                     .clone()
             });
@@ -121,17 +120,16 @@ impl Inner {
         );
         let (records, saved) = (self.records.clone(), record.clone());
         self.blocking("recording a container", move || records.save_container(&saved)).await?;
+        let host = HostState::of(&program, &self.events, self.sqlite_loader());
         let making = ContainerParts {
-            host: HostState::of(&program, &self.events, self.sqlite_loader()),
             record,
             net,
             log,
-            program,
+            components: program.components().count(),
             plan,
             name_files,
             threads: threads.clone(),
             volumes: self.volumes.clone(),
-            scheduler: self.scheduler.clone(),
             account: Account::open(
                 &self.account,
                 &config,
@@ -140,8 +138,8 @@ impl Inner {
                 self.warn(&sandbox.config.pod, &config.name),
             ),
         };
-        let container = Arc::new(Container::new(config, making));
-        self.tables.lock().containers.insert(id.clone(), ContainerEntry::Current(container));
+        let linked = Arc::new(LinkedContainer::new(Container::new(config, making), host, program));
+        self.tables.lock().containers.insert(id.clone(), ContainerEntry::Current(linked));
         Ok(id)
     }
 
@@ -169,7 +167,7 @@ impl Inner {
     }
 
     /// Compiles and links the guest that runs SQLite, when a container first needs it.
-    fn sqlite_loader(self: &Arc<Self>) -> sqlite::Loader {
+    fn sqlite_loader(self: &Arc<Self>) -> SqliteLoader {
         let inner = Arc::downgrade(self);
         Box::new(move || {
             let inner = inner.upgrade();
@@ -229,16 +227,17 @@ impl Inner {
     }
 
     pub(super) async fn start(self: &Arc<Self>, id: &ContainerId) -> Result<(), RuntimeError> {
-        let container = self.container(id)?;
-        let Some(program) = container.program() else {
+        let linked = self.linked(id)?;
+        let container = linked.container.clone();
+        let Some(program) = linked.program() else {
             return Err(RuntimeError::Start { why: "the container has ended".into() });
         };
         let later = LaterAddresses::new(&container, &program, &self.config.host_addresses);
         program.warnings().iter().for_each(|(reason, message)| container.account.event(reason, message));
         if program.command().is_some() {
-            self.start_command(id, container, program).await?;
+            self.start_command(id, linked, program).await?;
         } else {
-            self.start_handler(id, container, program).await?;
+            self.start_handler(id, linked, program).await?;
         }
         if let Some(later) = later {
             self.threads.http().spawn(later.serve());
@@ -249,16 +248,17 @@ impl Inner {
     async fn start_command(
         self: &Arc<Self>,
         id: &ContainerId,
-        container: Arc<Container>,
+        linked: Arc<LinkedContainer>,
         program: Arc<Program>,
     ) -> Result<(), RuntimeError> {
+        let container = linked.container.clone();
         if let Some(handler) = program.mismatch.foreign_handler() {
-            return self.fail_start(id, &container, StartError::ForeignHandler(handler)).await;
+            return self.fail_start(id, &linked, StartError::ForeignHandler(handler)).await;
         }
         let command_slot = take_command(&container)?;
         let launch = match self.launch(&container, &program).await {
             Ok(launch) => launch,
-            Err(error) => return self.fail_start(id, &container, error).await,
+            Err(error) => return self.fail_start(id, &linked, error).await,
         };
         let forwarded = host_ports::of_command(
             &container.config.ports,
@@ -272,7 +272,7 @@ impl Inner {
         };
         let forwarded = match forwarded {
             Ok(forwarded) => forwarded,
-            Err(error) => return self.fail_start(id, &container, error.into()).await,
+            Err(error) => return self.fail_start(id, &linked, error.into()).await,
         };
         container.mark_running()?;
         self.send_event(id, &container, Transition::Started);
@@ -289,13 +289,15 @@ impl Inner {
             let log = container.log.clone();
             let _ = tokio::task::spawn_blocking(move || log.touch()).await;
             let ended = match program.command() {
-                Some(pre) => command::run(&container, pre, program.imports.shutdown, launch).await,
+                Some(pre) => {
+                    command::run(&container, linked.host.clone(), pre, program.imports.shutdown, launch).await
+                }
                 None => Termination::CannotRun("the image is not a command".to_owned()),
             };
             drop(program);
             drop((command_slot, descriptors));
             forwarded.end().await;
-            inner.ended(&id, &container, ended).await;
+            inner.ended(&id, &linked, ended).await;
         });
         Ok(())
     }
@@ -306,16 +308,18 @@ impl Inner {
         program: &Arc<Program>,
     ) -> Result<Arc<Launch>, StartError> {
         let (container, program, records) = (container.clone(), program.clone(), self.records.clone());
-        let made = self.threads.batch().spawn(async move { container.launch(&records, &program).await });
+        let made =
+            self.threads.batch().spawn(async move { container.launch(&records, &program.config).await });
         Ok(AbortOnDropHandle::new(made).await??)
     }
 
     async fn start_handler(
         self: &Arc<Self>,
         id: &ContainerId,
-        container: Arc<Container>,
+        linked: Arc<LinkedContainer>,
         program: Arc<Program>,
     ) -> Result<(), RuntimeError> {
+        let container = linked.container.clone();
         let mut addresses = host_ports::of_handler(
             &container.config.ports,
             &container.net,
@@ -324,7 +328,7 @@ impl Inner {
         if !program.serves_http() {
             addresses.clear();
         } else if addresses.is_empty() {
-            return self.fail_start(id, &container, StartError::NoAddress).await;
+            return self.fail_start(id, &linked, StartError::NoAddress).await;
         }
         // A socket belongs to the tokio runtime in which it is created.
         let listeners = {
@@ -333,11 +337,11 @@ impl Inner {
         };
         let listeners = match listeners {
             Ok(listeners) => listeners,
-            Err(error) => return self.fail_start(id, &container, error.into()).await,
+            Err(error) => return self.fail_start(id, &linked, error.into()).await,
         };
-        let (handler, triggers) = match self.handler(&container, &program).await {
+        let (handler, triggers) = match self.handler(&linked, &program).await {
             Ok(made) => made,
-            Err(error) => return self.fail_start(id, &container, error).await,
+            Err(error) => return self.fail_start(id, &linked, error).await,
         };
         let descriptors = own_descriptors(&container, addresses.len());
         container.mark_running()?;
@@ -349,7 +353,7 @@ impl Inner {
             let ended = handler.clone().run(listeners).await;
             inner.handler_addresses.remove(&addresses, &handler);
             drop(descriptors);
-            inner.ended(&id, &container, ended).await;
+            inner.ended(&id, &linked, ended).await;
         });
         Ok(())
     }
@@ -357,33 +361,35 @@ impl Inner {
     /// The HTTP server and the triggers of a container that has no command.
     async fn handler(
         &self,
-        container: &Arc<Container>,
+        linked: &LinkedContainer,
         program: &Arc<Program>,
     ) -> Result<(Arc<Handler>, Vec<BoxFuture<'static, ()>>), StartError> {
+        let container = &linked.container;
         let settings = self.config.handlers.of_container(container)?;
-        let components = Instantiator::of(container, program, &self.records);
+        let components = Instantiator::of(container, linked.host.as_ref(), program, &self.records);
         let handler = Handler::new(container, &components, &settings)?;
         application::prepare(&components).await?;
-        Ok((Arc::new(handler), trigger::plan(&components, &settings, &self.sessions).await?))
+        Ok((Arc::new(handler), triggers::plan(&components, &settings, &self.sessions).await?))
     }
 
     /// Records the end of a container that could not be started.
     async fn fail_start(
         self: &Arc<Self>,
         id: &ContainerId,
-        container: &Arc<Container>,
+        linked: &Arc<LinkedContainer>,
         error: StartError,
     ) -> Result<(), RuntimeError> {
-        container.mark_running()?;
+        linked.container.mark_running()?;
         let why = chain(&error);
-        let (inner, container, id, ended) =
-            (self.clone(), container.clone(), id.clone(), Termination::CannotRun(why.clone()));
-        let _ = self.threads.batch().spawn(async move { inner.ended(&id, &container, ended).await }).await;
+        let (inner, linked, id, ended) =
+            (self.clone(), linked.clone(), id.clone(), Termination::CannotRun(why.clone()));
+        let _ = self.threads.batch().spawn(async move { inner.ended(&id, &linked, ended).await }).await;
         Err(RuntimeError::Start { why })
     }
 
-    async fn ended(self: &Arc<Self>, id: &ContainerId, container: &Arc<Container>, ended: Termination) {
-        container.finish(ended, &self.records).await;
+    async fn ended(self: &Arc<Self>, id: &ContainerId, linked: &LinkedContainer, ended: Termination) {
+        linked.finish(ended, &self.records).await;
+        let container = &linked.container;
         let workload = Workload::of(&container.record().pod().namespace, &container.config);
         self.abandoned.add(workload, &container.threads, Instant::now());
         self.send_event(id, container, Transition::Exited);

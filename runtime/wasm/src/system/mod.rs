@@ -9,19 +9,15 @@ mod portable;
 
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cap_primitives::fs::FollowSymlinks;
 use rustix::fs::FileType;
 use socket2::{Domain, Socket};
 
-/// Whether this machine runs code that was compiled for Linux, as servers and bundles provide it.
-pub(crate) const RUNS_CODE_FOR_LINUX: bool = cfg!(target_os = "linux");
 /// Whether file systems usually take names for the same that differ in case or in Unicode normalisation. It does not
 /// depend on the side, so that both sides find the same data on one machine.
 pub(crate) const FOLDS_FILE_NAMES: bool = cfg!(target_os = "macos");
-/// The nice value of guests and of the compiler.
-pub(crate) const NICE: i32 = 10;
 
 /// Where a file system keeps its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,26 +34,12 @@ pub(crate) struct I2cMessage {
 }
 
 sampan_util::by_system! {
-    /// A path that starts this program again.
-    pub(crate) fn own_program() -> PathBuf;
-    /// Makes this process the first that the kernel kills for memory, if the kernel lets it choose.
-    pub(crate) fn prefer_for_oom_kill();
     /// Lowers the priority of the calling thread, and of no other that exists.
     pub(crate) fn lower_thread_priority() -> io::Result<()>;
-
-    /// A file with the same content from which code can be loaded, positioned at its start if `code` was.
-    pub(crate) fn loadable(code: File) -> io::Result<File>;
-    /// A path that leads to an open file even after its name was given to another one, if the system has such paths.
-    pub(crate) fn descriptor_path(file: &File) -> Option<PathBuf>;
     /// The directory that lists this process's descriptors.
     pub(crate) fn descriptor_directory() -> &'static Path;
     /// Whether a directory is on a file system in memory.
     pub(crate) fn is_in_memory(directory: &Path) -> bool;
-
-    /// Whether the kernel can list the pages that an instance has changed.
-    pub(crate) fn has_page_scan() -> bool;
-    /// Asks the kernel to move memory to swap space, if there is any. `memory` must begin at a page.
-    pub(crate) fn page_out(memory: &mut [u8]);
 
     /// Opens a directory to look up its entries. Fails if there is a link on its absolute path.
     pub(crate) fn open_without_links(directory: &Path) -> io::Result<File>;
@@ -121,11 +103,5 @@ mod tests {
         });
         assert_eq!(portable, linux);
         assert_eq!(portable.1, b"lo");
-    }
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn both_sides_find_the_same_program() {
-        assert_eq!(portable::own_program(), linux::own_program().canonicalize().unwrap());
     }
 }

@@ -1,209 +1,196 @@
-//! Triggers: they call a container's components for messages and on schedules, each time in a new instance.
-//!
-//! - [`call`] finds a component's exports, and calls one;
-//! - [`cron`] follows a schedule;
-//! - [`settings`] and [`identity`] name a session at an MQTT broker, and [`tenure`] claims it among the node's [`sessions`];
-//! - [`subscriber`] serves it on a [`channel`], and carries out what its [`inbox`] decides, with a [`spool`] on the disk;
-//! - [`status`] tells the user what fails.
+//! What the triggers for messages and for schedules share. It calls a component for one event: in a new instance, within
+//! the timeout and the container's limits. [`status`] tells the user what fails.
 
-mod call;
-mod channel;
-mod cron;
-mod error;
-mod identity;
-mod inbox;
-mod sessions;
-mod settings;
-mod shared;
-mod spool;
-mod status;
-mod subscriber;
-mod subscriptions;
-mod tenure;
+pub(crate) mod status;
 
-use std::io;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use sampan_images::application::{self, Application};
+use futures::FutureExt as _;
+use sampan_mqtt_wire::Message;
+use tokio::time::timeout;
+use wasmtime::component::{ComponentNamedList, Instance, Lift, Lower};
+use wasmtime::{PoolConcurrencyLimitError, Store};
 
-use self::call::{CRON_EXPORT, Callee, MessageExport};
-pub(crate) use self::error::TriggerError;
-use self::error::UnusedHandler;
-use self::identity::Client;
-pub(crate) use self::sessions::Sessions;
-use self::settings::Settings;
-use self::shared::Shared;
 use self::status::Status;
-use crate::handler::HandlerSettings;
-use crate::host;
-use crate::instantiator::Instantiator;
-use crate::launch::Launch;
-use crate::mqtt::{Broker, Variables};
+use crate::account::{CpuMetered, Overloaded};
+use crate::guest::{Guest, Instantiator};
+use crate::interfaces::messaging::bindings::wasmcloud::messaging0_2_0::types as v2;
+use crate::interfaces::messaging::bindings::wasmcloud::messaging0_3_0::types as v3;
+use crate::interfaces::messaging::bindings::{CronError, CronMetadata, MqttError, MqttMetadata};
 
-/// The variable with the schedule of a component that is no Spin application.
-const SCHEDULE: &str = "SAMPAN_CRON";
+/// The function that Spin's cron trigger calls.
+pub(crate) const CRON_EXPORT: &str = "handle-cron-event";
+/// The function that Spin's MQTT trigger calls, and that of wasmCloud's interfaces.
+const MESSAGE_EXPORT: &str = "handle-message";
+/// wasmtime also finds other patch versions under these names.
+const WASMCLOUD_V2: &str = "wasmcloud:messaging/handler@0.2.0";
+const WASMCLOUD_V3: &str = "wasmcloud:messaging/handler@0.3.0";
 
-/// The triggers of a container while they are collected.
-struct Plan {
-    status: Arc<Status>,
-    sessions: Arc<Sessions>,
-    timeout: Duration,
-    triggers: Vec<BoxFuture<'static, ()>>,
+/// A component's handler of messages.
+#[derive(Clone, Copy)]
+pub(crate) enum MessageExport {
+    /// Spin's, whether it is asynchronous or not.
+    Spin,
+    /// wasmCloud's of version 0.2.
+    WasmcloudV2,
+    /// wasmCloud's of version 0.3.
+    WasmcloudV3,
 }
 
-/// The triggers of a container with these components. Each future runs on the handlers' threads until it is dropped;
-/// after the container's `stop` it finishes the calls in progress and returns.
-///
-/// # Errors
-/// See [`TriggerError`].
-pub(crate) async fn plan(
-    components: &[Arc<Instantiator>],
-    settings: &HandlerSettings,
-    sessions: &Arc<Sessions>,
-) -> Result<Vec<BoxFuture<'static, ()>>, TriggerError> {
-    let Some(first) = components.first() else { return Ok(Vec::new()) };
-    let status = Arc::new(Status::new(first));
-    let mut plan =
-        Plan { status, sessions: sessions.clone(), timeout: settings.request_timeout, triggers: Vec::new() };
-    let unused = match &first.program.config.application {
-        Some(application) => Box::pin(plan.add_application(application, components)).await?,
-        None => Box::pin(plan.add_module(first)).await?,
-    };
-    if plan.triggers.is_empty() && !first.program.serves_http() {
-        return Err(unused.into_iter().next().map_or(TriggerError::NoTrigger, TriggerError::Unused));
-    }
-    unused.iter().for_each(|handler| first.container.account.event("UnusedHandler", &handler.to_string()));
-    Ok(plan.triggers)
+/// What a component is called for.
+pub(crate) enum Input {
+    /// A time of its schedule, in Unix seconds.
+    Cron(u64),
+    /// A message.
+    Message(MessageExport, Arc<Message>),
 }
 
-impl Plan {
-    /// Adds what the container's variables ask for; returns each handler that they leave unused.
-    async fn add_module(
-        &mut self,
-        component: &Arc<Instantiator>,
-    ) -> Result<Vec<UnusedHandler>, TriggerError> {
-        let (export, has_cron) = (MessageExport::of_module(component), call::exports(component, CRON_EXPORT));
-        let own = Variables(&component.container.config.env);
-        // The files of an HTTP handler are not created before its first request.
-        if export.is_none() && !has_cron && settings::filters(own).is_empty() && own.get(SCHEDULE).is_none() {
-            return Ok(Vec::new());
-        }
-        let (launch, mut unused) = (component.launch().await?, Vec::new());
-        let (variables, callee) =
-            (Variables(launch.environment()), self.callee(component, "the module".to_owned()));
-        let filters = settings::filters(variables);
-        if !filters.is_empty() {
-            let broker = Broker::of_container(variables, &application::Broker::default())?;
-            let settings = Settings::new(variables, broker, filters, &self.client(component, None))?;
-            self.subscribe(callee.clone(), export, &launch, settings)?;
-        } else if export.is_some() {
-            unused.push(UnusedHandler::NoTopics);
-        }
-        match variables.get(SCHEDULE) {
-            Some(expression) => self.schedule(callee, expression)?,
-            None if has_cron => unused.push(UnusedHandler::NoSchedule),
-            None => {}
-        }
-        Ok(unused)
+/// How a call ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// The handler returned success.
+    Handled,
+    /// It returned an error, trapped, or took too much time or memory.
+    Failed,
+    /// It says that another call would not help.
+    Rejected,
+    /// The container had no room for the instance, which says nothing about the input.
+    NoRoom,
+}
+
+/// A component that triggers call.
+pub(crate) struct Callee {
+    /// The component.
+    pub component: Arc<Instantiator>,
+    /// How messages to the user name it.
+    pub name: String,
+    /// The time limit of a call.
+    pub timeout: Duration,
+    /// Receives its failures.
+    pub status: Arc<Status>,
+}
+
+/// An outcome other than success, with its cause.
+type Failure = (Outcome, String);
+
+/// Whether a component has an export of this name.
+pub(crate) fn exports(component: &Instantiator, name: &str) -> bool {
+    component.program.pre.as_ref().is_some_and(|pre| pre.component().get_export_index(None, name).is_some())
+}
+
+impl MessageExport {
+    /// The handler of a component that runs alone: of several, the one that can do most.
+    pub(crate) fn of_module(component: &Instantiator) -> Option<Self> {
+        let all = [
+            (WASMCLOUD_V3, Self::WasmcloudV3),
+            (WASMCLOUD_V2, Self::WasmcloudV2),
+            (MESSAGE_EXPORT, Self::Spin),
+        ];
+        all.into_iter().find(|(name, _)| exports(component, name)).map(|(_, export)| export)
     }
 
-    /// Adds the triggers of a Spin application; reports variables that are set although it does not use them.
-    async fn add_application(
-        &mut self,
-        application: &Application,
-        components: &[Arc<Instantiator>],
-    ) -> Result<Vec<UnusedHandler>, TriggerError> {
-        let find = |index: usize| {
-            components.get(index).zip(application.components.get(index)).ok_or(TriggerError::UnknownComponent)
+    /// The handler of a component of a Spin application.
+    pub(crate) fn of_application(component: &Instantiator) -> Option<Self> {
+        exports(component, MESSAGE_EXPORT).then_some(Self::Spin).or_else(|| Self::of_module(component))
+    }
+}
+
+impl Callee {
+    /// Calls the component, and reports a failure. Dropping the future ends the instance.
+    pub(crate) async fn call(&self, input: Input) -> Outcome {
+        let container = &self.component.container;
+        // A short call never reaches a point at which its guest could be throttled.
+        if let Some(debt) = container.account.cpu.debt() {
+            tokio::time::sleep(debt).await;
+        }
+        let ended =
+            CpuMetered::new(AssertUnwindSafe(self.attempt(&input)).catch_unwind(), &container.account).await;
+        let panicked = |_| Err((Outcome::Failed, "the host panicked while it ran this guest".to_owned()));
+        let Err((outcome, why)) = ended.unwrap_or_else(panicked) else { return Outcome::Handled };
+        let occasion = match &input {
+            Input::Cron(_) => "a cron event".to_owned(),
+            Input::Message(_, message) => format!("a message from {:?}", message.topic),
         };
-        for schedule in &application.schedules {
-            let (component, id) = find(schedule.component)?;
-            let [expression] = resolve(&component.launch().await?, [schedule.expression.clone()]).await?;
-            self.schedule(self.callee(component, format!("the component {id:?}")), &expression)?;
-        }
-        for (index, subscription) in application.subscriptions.iter().enumerate() {
-            let (component, id) = find(subscription.component)?;
-            let (launch, named) = (component.launch().await?, application.broker.clone().unwrap_or_default());
-            let [address, username, password, keep_alive] =
-                resolve(&launch, [named.address, named.username, named.password, named.keep_alive]).await?;
-            let [filter, qos] =
-                resolve(&launch, [subscription.topic.clone(), subscription.qos.clone()]).await?;
-            let variables = Variables(launch.environment());
-            let broker = Broker::of_container(
-                variables,
-                &application::Broker { address, username, password, keep_alive },
-            )?;
-            // Each trigger has a session of its own.
-            let earlier = application.subscriptions.iter().take(index);
-            let name = match earlier.filter(|other| other.component == subscription.component).count() {
-                0 => id.clone(),
-                count => format!("{id}.{count}"),
-            };
-            let settings =
-                Settings::new(variables, broker, vec![filter], &self.client(component, Some((&name, &qos))))?;
-            let callee = self.callee(component, format!("the component {id:?}"));
-            self.subscribe(callee, MessageExport::of_application(component), &launch, settings)?;
-        }
-        let own = Variables(components.first().map_or(&[], |first| &first.container.config.env));
-        let is_misplaced = !settings::filters(own).is_empty() || own.get(SCHEDULE).is_some();
-        Ok(is_misplaced.then_some(UnusedHandler::IgnoredVariables).into_iter().collect())
+        self.status.report("HandlerFailed", &format!("{} failed to handle {occasion}: {why}", self.name));
+        outcome
     }
 
-    fn callee(&self, component: &Arc<Instantiator>, name: String) -> Arc<Callee> {
-        Arc::new(Callee {
-            component: component.clone(),
-            name,
-            timeout: self.timeout,
-            status: self.status.clone(),
-        })
-    }
-
-    fn schedule(&mut self, callee: Arc<Callee>, expression: &str) -> Result<(), TriggerError> {
-        if !call::exports(&callee.component, CRON_EXPORT) {
-            return Err(TriggerError::NoCronExport { callee: callee.name.clone() });
-        }
-        let schedule = cron::parse(expression)
-            .map_err(|source| TriggerError::InvalidSchedule { expression: expression.to_owned(), source })?;
-        self.triggers.push(Box::pin(cron::run(callee, schedule)));
-        Ok(())
-    }
-
-    fn subscribe(
-        &mut self,
-        callee: Arc<Callee>,
-        export: Option<MessageExport>,
-        launch: &Arc<Launch>,
-        settings: Settings,
-    ) -> Result<(), TriggerError> {
-        let export = export.ok_or_else(|| TriggerError::NoMessageExport { callee: callee.name.clone() })?;
-        let (launch, sessions) = (launch.clone(), self.sessions.clone());
-        self.triggers.push(tenure::run(Shared { callee, export, launch, settings, sessions })?);
-        Ok(())
-    }
-
-    fn client<'a>(
-        &self,
-        component: &'a Instantiator,
-        spin_trigger: Option<(&'a str, &'a str)>,
-    ) -> Client<'a> {
-        let (config, pod) = (&component.container.config, component.container.record().pod().clone());
-        let is_inherited = self.sessions.is_inherited(&pod);
-        Client { pod, owner: config.owner.as_ref(), is_inherited, container: &config.name, spin_trigger }
+    async fn attempt(&self, input: &Input) -> Result<(), Failure> {
+        let seconds = self.timeout.as_secs_f64();
+        let (mut store, instance) = timeout(self.timeout, Box::pin(self.component.instantiate()))
+            .await
+            .map_err(|_| (Outcome::NoRoom, format!("no instance could be started within {seconds} s")))?
+            .map_err(trapped)?;
+        // Otherwise a message that needs too much memory would end the container again after each restart.
+        store.data_mut().account.fail_alone();
+        timeout(self.timeout, invoke(&mut store, instance, input))
+            .await
+            .map_err(|_| (Outcome::Failed, format!("it took longer than {seconds} s")))?
+            .map_err(trapped)?
     }
 }
 
-/// Replaces the variables in templates.
-async fn resolve<const N: usize>(
-    launch: &Arc<Launch>,
-    mut templates: [String; N],
-) -> io::Result<[String; N]> {
-    let resolved = launch.blocking(move |launch| {
-        for template in &mut templates {
-            *template = host::config::resolve(launch, template)?;
+fn trapped(error: wasmtime::Error) -> Failure {
+    let is_overload = error.is::<Overloaded>() || error.is::<PoolConcurrencyLimitError>();
+    // The first line is that of the event; the log also gets the backtrace.
+    let (cause, whole) = (error.root_cause().to_string(), format!("{error:?}"));
+    let why = if error.chain().count() > 1 { format!("{cause}\n{whole}") } else { cause };
+    (if is_overload { Outcome::NoRoom } else { Outcome::Failed }, why)
+}
+
+async fn invoke(
+    store: &mut Store<Guest>,
+    instance: Instance,
+    input: &Input,
+) -> wasmtime::Result<Result<(), Failure>> {
+    let failed = |why: String| (Outcome::Failed, why);
+    Ok(match input {
+        Input::Cron(timestamp) => {
+            let arguments = (CronMetadata { timestamp: *timestamp },);
+            let returned = call_export(store, instance, (None, CRON_EXPORT), arguments).await?;
+            returned.map_err(|CronError::Other(why)| failed(why))
         }
-        Ok(templates)
-    });
-    resolved.await
+        Input::Message(MessageExport::Spin, message) => {
+            let arguments = (message.payload.clone(), MqttMetadata { topic: message.topic.clone() });
+            let returned = call_export(store, instance, (None, MESSAGE_EXPORT), arguments).await?;
+            returned.map_err(|MqttError::Other(why)| failed(why))
+        }
+        Input::Message(MessageExport::WasmcloudV2, message) => {
+            let arguments = (v2::BrokerMessage::from(Message::clone(message)),);
+            call_export(store, instance, (Some(WASMCLOUD_V2), MESSAGE_EXPORT), arguments)
+                .await?
+                .map_err(failed)
+        }
+        Input::Message(MessageExport::WasmcloudV3, message) => {
+            let arguments = (v3::BrokerMessage::new(&mut *store, Message::clone(message))?,);
+            let returned =
+                call_export(store, instance, (Some(WASMCLOUD_V3), MESSAGE_EXPORT), arguments).await?;
+            returned.map_err(|error| match error {
+                v3::HandleMessageError::Reject => (Outcome::Rejected, "it rejected the message".to_owned()),
+                v3::HandleMessageError::Retry => failed("it asked for another delivery".to_owned()),
+                v3::HandleMessageError::Other(why) => failed(why),
+            })
+        }
+    })
+}
+
+/// Calls a function of the component, or of one of its interfaces, that returns `result<_, E>`.
+async fn call_export<A, E>(
+    store: &mut Store<Guest>,
+    instance: Instance,
+    (interface, name): (Option<&str>, &str),
+    arguments: A,
+) -> wasmtime::Result<Result<(), E>>
+where
+    A: ComponentNamedList + Lower + Send + Sync,
+    E: Lift + Send + Sync + 'static,
+{
+    let interface = interface.and_then(|interface| instance.get_export_index(&mut *store, None, interface));
+    let Some(index) = instance.get_export_index(&mut *store, interface.as_ref(), name) else {
+        wasmtime::bail!("it does not export the function {name}");
+    };
+    let function = instance.get_typed_func::<A, (Result<(), E>,)>(&mut *store, index)?;
+    Ok(function.call_async(store, arguments).await?.0)
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::container::Container;
-use crate::instantiator::Instantiator;
+use crate::guest::{HostState, Instantiator};
 
 /// The least time between two events with the same reason.
 const EVENT_INTERVAL: Duration = Duration::from_secs(60);
@@ -15,8 +15,9 @@ const EVENT_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_EVENT_CHARS: usize = 1024;
 
 /// See the module's description.
-pub(super) struct Status {
+pub(crate) struct Status {
     container: Arc<Container>,
+    host: Option<Arc<HostState>>,
     /// How many subscribers receive no messages now. `None` if the container serves HTTP, which must go on without a
     /// broker.
     outages: Option<Mutex<usize>>,
@@ -24,29 +25,29 @@ pub(super) struct Status {
 }
 
 /// Whether one subscriber receives messages. The container is ready when all do.
-pub(super) struct Availability {
+pub(crate) struct Availability {
     status: Arc<Status>,
     is_up: bool,
 }
 
 impl Availability {
     /// That of a subscriber that receives none yet.
-    pub(super) fn new(status: Arc<Status>) -> Self {
+    pub(crate) fn new(status: Arc<Status>) -> Self {
         status.change_outages(|outages| outages + 1);
         Self { status, is_up: false }
     }
 
-    pub(super) fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.is_up
     }
 
-    pub(super) fn set_up(&mut self) {
+    pub(crate) fn set_up(&mut self) {
         if !std::mem::replace(&mut self.is_up, true) {
             self.status.change_outages(|outages| outages.saturating_sub(1));
         }
     }
 
-    pub(super) fn set_down(&mut self) {
+    pub(crate) fn set_down(&mut self) {
         if std::mem::take(&mut self.is_up) {
             self.status.change_outages(|outages| outages + 1);
         }
@@ -55,24 +56,29 @@ impl Availability {
 
 impl Status {
     /// The status of the container whose first component this is.
-    pub(super) fn new(first: &Instantiator) -> Self {
+    pub(crate) fn new(first: &Instantiator) -> Self {
         let outages = (!first.program.serves_http()).then(Mutex::default);
-        Self { container: first.container.clone(), outages, last_events: Mutex::default() }
+        Self {
+            container: first.container.clone(),
+            host: first.host.clone(),
+            outages,
+            last_events: Mutex::default(),
+        }
     }
 
     /// Writes an error to the log.
-    pub(super) fn log(&self, message: &str) {
+    pub(crate) fn log(&self, message: &str) {
         self.container.log.line(&format!("error: {message}"));
     }
 
     /// The same, with an event unless there was one with this reason lately.
-    pub(super) fn report(&self, reason: &'static str, message: &str) {
+    pub(crate) fn report(&self, reason: &'static str, message: &str) {
         let is_due = self.last_events.lock().get(reason).is_none_or(|last| last.elapsed() >= EVENT_INTERVAL);
         if is_due { self.announce(reason, message) } else { self.log(message) }
     }
 
     /// The same, always with an event: for what happens once.
-    pub(super) fn announce(&self, reason: &'static str, message: &str) {
+    pub(crate) fn announce(&self, reason: &'static str, message: &str) {
         self.log(message);
         self.last_events.lock().insert(reason, Instant::now());
         let summary: String = message.chars().take_while(|c| *c != '\n').take(MAX_EVENT_CHARS).collect();
@@ -80,7 +86,7 @@ impl Status {
     }
 
     fn change_outages(&self, change: fn(usize) -> usize) {
-        let Some((outages, host)) = self.outages.as_ref().zip(self.container.host.as_ref()) else { return };
+        let Some((outages, host)) = self.outages.as_ref().zip(self.host.as_ref()) else { return };
         let mut outages = outages.lock();
         *outages = change(*outages);
         host.lifecycle.declare(*outages == 0, &self.container);

@@ -1,0 +1,33 @@
+//! Compiled images: their types, the compilation of a module to native code, and the cache on disk
+//! for that code. `sampan-images` stores the modules; running them is not
+//! done here.
+
+mod cache;
+mod child;
+mod class;
+mod compiler;
+mod cross_compile;
+mod entries;
+mod error;
+mod footprint;
+mod key;
+mod native;
+mod progress;
+mod target;
+mod types;
+
+use sampan_images::{Digest, Flavor, ModuleBytes, ModuleSource, durable};
+
+pub use self::cache::ArtifactCache;
+pub use self::child::{compile_child, compile_child_main};
+pub use self::class::engine_class;
+pub use self::compiler::{Compiler, CompilerProcess, memory_of_compilers};
+pub use self::cross_compile::{CodeSource, CodeSourceError, CompiledFile, copy_own_code};
+pub use self::error::{ArtifactError, CompilerError, ModuleError};
+#[cfg(test)]
+pub(crate) use self::native::tests as testing;
+pub use self::target::{Processor, Target, TargetError, UnknownProcessor};
+pub use self::types::{Artifact, ArtifactKind};
+
+/// The cache's directory, below that of the images.
+pub(crate) const DIRECTORY: &str = "compiled";

@@ -1,0 +1,150 @@
+//! The files and sockets that an instance has open.
+//!
+//! Each function that opens one first takes it from the container's share. WASI's implementation does not tell when
+//! it closes one, so that number is an upper bound, which a census of the instance's resources lowers: regularly, and
+//! before a refusal.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use sampan_resources::{Lease, Share};
+use wasmtime::StoreContextMut;
+use wasmtime_wasi::filesystem::Descriptor;
+use wasmtime_wasi::p2::bindings::sockets::udp::{IncomingDatagramStream, OutgoingDatagramStream};
+use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, ReaddirIterator};
+use wasmtime_wasi::sockets;
+
+use super::{Accounted, InstanceAccount};
+use crate::account::{DESCRIPTOR_BYTES, Shortage};
+
+/// The least and the most host calls between two censuses; within these, as many as the instance has resources.
+const CENSUS_INTERVAL: (u64, u64) = (64, 256);
+/// How many entries of wasmtime's table of asynchronous state a stream of WASI 0.3 and its result have.
+const ENTRIES_PER_STREAM: u64 = 6;
+/// What a file's stream or a directory's listing is assumed to buffer: other threads allocate that, uncounted.
+const READ_BUFFER_BYTES: u64 = 64 << 10;
+
+/// The descriptors of an instance.
+pub(super) struct Descriptors {
+    preopens: Lease,
+    /// Shared with the check of incoming connections.
+    opened: Arc<Mutex<Lease>>,
+    /// The host calls until the next census.
+    until_census: u64,
+    /// The estimate of their buffers in bytes: by the last census, and as the account has it.
+    buffers: (u64, u64),
+}
+
+impl Descriptors {
+    pub(super) fn new(preopens: Lease, share: &Share) -> Self {
+        let opened = Arc::new(Mutex::new(share.empty_lease()));
+        Self { preopens, opened, until_census: CENSUS_INTERVAL.0, buffers: (0, 0) }
+    }
+
+    /// Counts a host call.
+    #[inline]
+    pub(super) fn is_census_due(&mut self) -> bool {
+        self.until_census = self.until_census.saturating_sub(1);
+        self.until_census == 0
+    }
+
+    /// Makes the next census due after at most `calls` host calls.
+    pub(super) fn advance_census(&mut self, calls: u64) {
+        self.until_census = self.until_census.min(calls);
+    }
+
+    /// The bytes that were added to the buffers and removed from them since the last call.
+    #[inline]
+    pub(super) fn buffer_change(&mut self) -> (u64, u64) {
+        let (now, before) = (self.buffers.0, self.buffers.1);
+        self.buffers.1 = now;
+        (now.saturating_sub(before), before.saturating_sub(now))
+    }
+}
+
+impl InstanceAccount {
+    /// A function that takes a descriptor for an incoming connection, and returns whether the guest may have it.
+    pub(crate) fn connection_gate(&self) -> impl Fn() -> bool + Send + Sync + 'static {
+        let (opened, account) = (self.descriptors.opened.clone(), self.container().clone());
+        move || {
+            let is_allowed = opened.lock().grow(1);
+            if !is_allowed {
+                account.report(Shortage::Descriptors);
+            }
+            is_allowed
+        }
+    }
+}
+
+/// The resources of an instance, by what they hold.
+#[derive(Debug, Default)]
+struct Census {
+    all: u64,
+    /// Files, directories and sockets.
+    handles: u64,
+    /// Streams, which keep a descriptor open after its handle was dropped.
+    streams: u64,
+    inputs: u64,
+    listings: u64,
+}
+
+impl Census {
+    fn count(&mut self, resource: &dyn Any) {
+        self.all += 1;
+        self.inputs += u64::from(resource.is::<DynInputStream>());
+        self.listings += u64::from(resource.is::<ReaddirIterator>());
+        self.handles += u64::from(
+            resource.is::<Descriptor>()
+                || resource.is::<wasmtime_wasi::p2::TcpSocket>()
+                || resource.is::<wasmtime_wasi::p2::UdpSocket>()
+                || resource.is::<sockets::TcpSocket>()
+                || resource.is::<sockets::UdpSocket>(),
+        );
+        self.streams += u64::from(
+            resource.is::<DynInputStream>()
+                || resource.is::<DynOutputStream>()
+                || resource.is::<IncomingDatagramStream>()
+                || resource.is::<OutgoingDatagramStream>(),
+        );
+    }
+
+    /// How many descriptors may be open: a handle explains two streams, and each further stream may have its own.
+    fn descriptors(&self) -> u64 {
+        self.handles + self.streams.saturating_sub(2 * self.handles)
+    }
+
+    /// How many read buffers there may be beyond those of the handles, standard input and a request's body.
+    fn read_buffers(&self) -> u64 {
+        self.inputs.saturating_sub(self.handles + 2) + self.listings
+    }
+}
+
+/// Counts what an instance has open, and returns the rest to the container's share.
+pub(super) fn census<T: Accounted>(store: &mut StoreContextMut<'_, T>) {
+    let asynchronous = store.concurrent_resource_table().map_or(0, |table| table.iter_mut().count() as u64);
+    let mut census = Census { streams: asynchronous / ENTRIES_PER_STREAM, ..Census::default() };
+    let (instance, resources) = store.data_mut().accounted();
+    resources.iter_mut().for_each(|resource| census.count(resource));
+    let descriptors = &mut instance.descriptors;
+    let mut opened = descriptors.opened.lock();
+    // The handles of preopened directories share their descriptors, which are counted already.
+    let open = census.descriptors().saturating_sub(descriptors.preopens.amount()).min(opened.amount());
+    opened.set(open);
+    descriptors.buffers.0 = open * DESCRIPTOR_BYTES + census.read_buffers() * READ_BUFFER_BYTES;
+    descriptors.until_census = census.all.clamp(CENSUS_INTERVAL.0, CENSUS_INTERVAL.1);
+}
+
+/// Takes a descriptor that the guest is about to open; returns whether it may. A refusal is reported.
+pub(crate) fn reserve_descriptor<T: Accounted>(store: &mut StoreContextMut<'_, T>) -> bool {
+    let take = |guest: &mut T| guest.accounted().0.descriptors.opened.lock().grow(1);
+    if take(store.data_mut()) {
+        return true;
+    }
+    census(store);
+    let is_allowed = take(store.data_mut());
+    if !is_allowed {
+        store.data_mut().accounted().0.container().report(Shortage::Descriptors);
+    }
+    is_allowed
+}

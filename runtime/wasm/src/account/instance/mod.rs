@@ -1,0 +1,473 @@
+//! One instance's part of its container's account: wasmtime's limiter for memories and tables, and a check after each
+//! host call for what the host has kept.
+//!
+//! An instance that needs more than there is waits while memory is being freed. An HTTP handler's instance also waits
+//! for the other instances of its container, and only ends the container if it does not fit alone.
+
+mod descriptors;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use sampan_resources::Lease;
+use wasmtime::component::ResourceTable;
+use wasmtime::{CallHook, ResourceLimiterAsync, Store, StoreContextMut};
+
+pub(crate) use self::descriptors::reserve_descriptor;
+use self::descriptors::{Descriptors, census};
+use super::node::ReclaimOutcome;
+use super::{Account, OutOfMemory, Overloaded, Shortage};
+
+/// The size of a table's element, in bytes.
+const TABLE_ELEMENT_BYTES: u64 = 16;
+/// What an instance takes besides its memories, its tables and the depth of its stack: page tables, the host's frames.
+const BASE_BYTES: u64 = 48 << 10;
+/// The deepest stack that wasmtime allows a guest.
+const MAX_STACK_BYTES: usize = 512 << 10;
+/// Changes of the heap and of the stack's depth are recorded in steps of so many bytes.
+const ACCOUNTING_STEP_BYTES: u64 = 16 << 10;
+/// The host calls between two checks of volumes in memory, for new and deleted files. Writes have their own check.
+const FILES_INTERVAL: u64 = 16;
+/// How far a guest may take the node beyond its budget while another container ends.
+const MAX_OVERDRAFT: u64 = 2 << 20;
+/// How often a stalled instance tries again.
+const STALL_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// How long an instance waits for other containers to end.
+const RELIEF_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state of a store that has an account.
+pub(crate) trait Accounted: Send + 'static {
+    /// Its account, and the resources that the host holds for it.
+    fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable);
+}
+
+/// What an instance is for.
+#[derive(Debug)]
+enum Role {
+    Command,
+    /// It holds one of the node's slots for handlers.
+    Handler {
+        _slot: Lease,
+        has_started: bool,
+    },
+}
+
+/// See the module's description. Dropping it releases everything.
+pub(crate) struct InstanceAccount {
+    account: Arc<Account>,
+    role: Role,
+    /// Whether its container goes on when it runs out of memory.
+    fails_alone: bool,
+    /// Its part of the container's `instance_bytes`.
+    bytes: u64,
+    /// What other instances hold on its behalf.
+    companions: u64,
+    /// The size of the last granted growth, in case wasmtime cannot carry it out.
+    pending: u64,
+    /// The size up to which its linear memory can grow without being copied.
+    capacity: u64,
+    /// The container's heap at the last check.
+    heap: u64,
+    /// What it has taken since the node is beyond its budget.
+    overdrawn: u64,
+    /// The address at which the guest's stack begins, and the greatest depth seen.
+    stack: (usize, u64),
+    descriptors: Descriptors,
+}
+
+impl InstanceAccount {
+    /// The account of a command that opens `preopens` directories.
+    ///
+    /// # Errors
+    /// When the container gets no descriptors for them.
+    pub(crate) fn command(account: &Arc<Account>, preopens: u64) -> Result<Self, Shortage> {
+        let preopens = account.take_descriptors(preopens)?;
+        account.usage.lock().instances += 1;
+        Ok(Self::new(account, Role::Command, preopens))
+    }
+
+    /// The account of another instance of an HTTP handler.
+    ///
+    /// # Errors
+    /// When the instance does not fit now. Beyond its first instance, a container takes only memory that nobody else
+    /// has to give up, and leaves as much to others as it has beyond its request.
+    pub(crate) fn handler(account: &Arc<Account>, preopens: u64) -> Result<Self, Shortage> {
+        let mut usage = account.usage.lock();
+        if usage.handlers > 0 {
+            let each = usage.expected;
+            let total = (usage.handlers * each).max(usage.instance_bytes) + account.heap.bytes() + each;
+            // An eighth of the limit stays free for the growth of the instances that run.
+            if each == 0 || usage.stalled > 0 || total > usage.limit - usage.limit / 8 {
+                return Err(Shortage::MemoryLimit);
+            }
+            if total.saturating_sub(usage.request).max(each) > account.node.free() {
+                return Err(Shortage::NodeMemory);
+            }
+        }
+        let (slot, preopens) = match (account.handlers.take(1), account.descriptors.take(preopens)) {
+            (Some(slot), Some(preopens)) => (slot, preopens),
+            (slot, _) => {
+                let is_first = usage.handlers == 0;
+                drop(usage);
+                if is_first {
+                    account.node.reclaim_idle();
+                }
+                return Err(if slot.is_none() { Shortage::Instances } else { Shortage::Descriptors });
+            }
+        };
+        usage.instances += 1;
+        usage.handlers += 1;
+        drop(usage);
+        Ok(Self::new(account, Role::Handler { _slot: slot, has_started: false }, preopens))
+    }
+
+    fn new(account: &Arc<Account>, role: Role, preopens: Lease) -> Self {
+        let mut instance = Self {
+            descriptors: Descriptors::new(preopens, &account.descriptors),
+            capacity: account.node.layout.reservation(),
+            account: account.clone(),
+            role,
+            fails_alone: false,
+            bytes: 0,
+            companions: 0,
+            pending: 0,
+            heap: 0,
+            overdrawn: 0,
+            stack: (0, 0),
+        };
+        instance.adjust(BASE_BYTES, 0);
+        if account.files.is_some() {
+            instance.descriptors.advance_census(1);
+        }
+        instance
+    }
+
+    /// The container's account.
+    pub(super) fn container(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// Records that it has been instantiated: the size of a handler's instances is now known.
+    pub(crate) fn started(&mut self) {
+        let Role::Handler { has_started, .. } = &mut self.role else { return };
+        *has_started = true;
+        let mut usage = self.account.usage.lock();
+        usage.expected = usage.expected.max(self.bytes);
+        self.account.instances_changed.notify_waiters();
+    }
+
+    /// Records that another instance of about `bytes` works for this one, so that further ones leave room for theirs.
+    pub(crate) fn expect_companion(&mut self, bytes: u64) {
+        if self.is_handler() {
+            self.companions = bytes;
+            let mut usage = self.account.usage.lock();
+            usage.expected = usage.expected.max(self.bytes + bytes);
+        }
+    }
+
+    /// From now on, running out of memory ends only this instance, and not its container.
+    pub(crate) fn fail_alone(&mut self) {
+        self.fails_alone = true;
+    }
+
+    fn is_handler(&self) -> bool {
+        matches!(self.role, Role::Handler { .. })
+    }
+
+    /// Records a change that has happened already.
+    fn adjust(&mut self, added: u64, removed: u64) {
+        let mut usage = self.account.usage.lock();
+        self.bytes = self.bytes + added - removed;
+        usage.instance_bytes = usage.instance_bytes + added - removed;
+        self.account.sync_with_node(&mut usage);
+    }
+
+    fn try_grow(&mut self, bytes: u64, transient: u64) -> Result<(), Shortage> {
+        let mut usage = self.account.usage.lock();
+        if matches!(self.role, Role::Handler { has_started: true, .. }) {
+            usage.expected =
+                usage.expected.max(self.bytes.saturating_add(bytes).min(self.account.node.budget()));
+        }
+        self.account.sync_with_node(&mut usage);
+        if self.account.guest_bytes(&usage).saturating_add(bytes) > usage.limit {
+            return Err(Shortage::MemoryLimit);
+        }
+        if !self.account.node.reserve(bytes, transient) {
+            return Err(Shortage::NodeMemory);
+        }
+        usage.instance_bytes += bytes;
+        usage.charged += bytes;
+        usage.peak = usage.peak.max(usage.charged);
+        (self.bytes, self.pending) = (self.bytes + bytes, bytes);
+        Ok(())
+    }
+
+    /// Grants `bytes`, and `transient` ones for a moment.
+    async fn grow(&mut self, bytes: u64, transient: u64) -> wasmtime::Result<bool> {
+        let mut stalled: Option<StallGuard> = None;
+        while let Err(shortage) = self.try_grow(bytes, transient) {
+            let since = stalled.get_or_insert_with(|| StallGuard::new(&self.account)).since;
+            self.request_memory(shortage, bytes.saturating_add(transient), since)?;
+            tokio::time::sleep(STALL_RETRY_INTERVAL).await;
+        }
+        Ok(true)
+    }
+
+    /// Succeeds if it is worth waiting for `wanted` bytes.
+    fn request_memory(&self, shortage: Shortage, wanted: u64, since: Instant) -> wasmtime::Result<()> {
+        let (handlers, stalled, idle, limit) = {
+            let usage = self.account.usage.lock();
+            (usage.handlers, usage.stalled, usage.idle, usage.limit)
+        };
+        let fits_alone = shortage == Shortage::NodeMemory || self.bytes.saturating_add(wanted) <= limit;
+        if fits_alone && idle > 0 {
+            self.account.reclaim.notify_waiters();
+            return Ok(());
+        }
+        if fits_alone && self.is_handler() && handlers > 1 {
+            let is_reclaiming = shortage == Shortage::NodeMemory && self.account.node.reclaim_idle();
+            // If all instances wait for each other, this one gives way.
+            return if stalled < handlers || is_reclaiming { Ok(()) } else { Err(self.overloaded(shortage)) };
+        }
+        if shortage == Shortage::NodeMemory
+            && since.elapsed() < RELIEF_TIMEOUT
+            && self.account.node.reclaim_memory(&self.account, wanted) == ReclaimOutcome::InProgress
+        {
+            return Ok(());
+        }
+        Err(self.out_of_memory(shortage, wanted))
+    }
+
+    fn overloaded(&self, shortage: Shortage) -> wasmtime::Error {
+        self.account.report(shortage);
+        Overloaded.into()
+    }
+
+    /// The error for an instance that cannot have `wanted` bytes more. A handler's container ends with it.
+    fn out_of_memory(&self, shortage: Shortage, wanted: u64) -> wasmtime::Error {
+        let total = self.account.used().saturating_add(wanted);
+        let reason = match (shortage, &self.role) {
+            (Shortage::MemoryLimit, _) => {
+                format!(
+                    "memory limit of {} bytes exceeded: {total} bytes wanted",
+                    self.account.usage.lock().limit
+                )
+            }
+            // The container holds nothing yet, so its end would free nothing.
+            (_, Role::Handler { has_started: false, .. }) if total <= self.account.node.budget() => {
+                return self.overloaded(shortage);
+            }
+            _ => self.account.node.oom_message(total),
+        };
+        if self.is_handler() && !self.fails_alone {
+            self.account.kill(reason.clone());
+        }
+        OutOfMemory(reason).into()
+    }
+
+    /// Records what the host and the stack have taken, and ends the instance if that was too much.
+    fn check(&mut self, added: u64, removed: u64) -> wasmtime::Result<()> {
+        let before = std::mem::replace(&mut self.heap, self.account.heap.bytes());
+        self.adjust(added, removed);
+        if self.heap + added <= before + removed {
+            return Ok(());
+        }
+        let (is_over_limit, handlers) = {
+            let usage = self.account.usage.lock();
+            (self.account.guest_bytes(&usage) > usage.limit, usage.handlers)
+        };
+        let (node, overdraft) = (&self.account.node, self.account.node.overdraft());
+        let shortage = if is_over_limit { Shortage::MemoryLimit } else { Shortage::NodeMemory };
+        let has_siblings = self.is_handler() && handlers > 1;
+        if !is_over_limit && overdraft == 0 {
+            self.overdrawn = 0;
+            return Ok(());
+        }
+        // A host call cannot wait here, so the guest may take a little more while memory is being freed.
+        self.overdrawn += (self.heap + added - before - removed).min(overdraft);
+        let is_relieved = || {
+            if has_siblings {
+                node.reclaim_idle()
+            } else {
+                node.reclaim_memory(&self.account, 0) == ReclaimOutcome::InProgress
+            }
+        };
+        if !is_over_limit && self.overdrawn <= MAX_OVERDRAFT && is_relieved() {
+            return Ok(());
+        }
+        if has_siblings {
+            self.account.reclaim.notify_waiters();
+            return Err(self.overloaded(shortage));
+        }
+        Err(self.out_of_memory(shortage, 0))
+    }
+
+    /// Ends the container if its pod's volumes in memory have grown too large.
+    fn check_files(&mut self) -> wasmtime::Result<()> {
+        let Some(files) = &self.account.files else { return Ok(()) };
+        self.account.start_checking_files();
+        // An earlier check may have found the volumes full, and the guest would go on until it next yields.
+        if let Some(reason) = self.account.killed.1.get() {
+            return Err(OutOfMemory(reason.clone()).into());
+        }
+        self.descriptors.advance_census(if files.are_full() { 1 } else { FILES_INTERVAL });
+        Ok(())
+    }
+
+    /// How much deeper than before the guest's stack is, seen from a host call at the address `here`.
+    #[inline]
+    fn stack_growth(&mut self, here: usize) -> u64 {
+        let (top, deepest) = &mut self.stack;
+        // Asynchronous tasks of a guest have several stacks; calls on others than the last one are not measured.
+        let depth =
+            Some(top.wrapping_sub(here)).filter(|depth| *depth <= 2 * MAX_STACK_BYTES).unwrap_or(0) as u64;
+        if depth < *deepest + ACCOUNTING_STEP_BYTES { 0 } else { depth - std::mem::replace(deepest, depth) }
+    }
+
+    fn revert_growth(&mut self, error: &wasmtime::Error) {
+        tracing::debug!(error = %format!("{error:#}"), "a memory or table failed to grow");
+        let bytes = std::mem::take(&mut self.pending);
+        self.adjust(0, bytes);
+    }
+}
+
+impl Drop for InstanceAccount {
+    fn drop(&mut self) {
+        let size = self.bytes;
+        self.adjust(0, size);
+        let mut usage = self.account.usage.lock();
+        usage.instances -= 1;
+        usage.handlers -= u64::from(self.is_handler());
+        // One unusually large request is forgotten after a few instances.
+        if matches!(self.role, Role::Handler { has_started: true, .. }) {
+            usage.expected = (size + self.companions).max(usage.expected / 2);
+        }
+        self.account.instances_changed.notify_waiters();
+    }
+}
+
+#[async_trait::async_trait]
+impl ResourceLimiterAsync for InstanceAccount {
+    async fn memory_growing(
+        &mut self,
+        current: usize,
+        desired: usize,
+        maximum: Option<usize>,
+    ) -> wasmtime::Result<bool> {
+        if maximum.is_some_and(|maximum| desired > maximum) {
+            return Ok(false);
+        }
+        let (current, desired) = (current as u64, desired as u64);
+        let is_copied = desired > self.capacity;
+        self.grow(desired.saturating_sub(current), if is_copied { current } else { 0 }).await?;
+        if is_copied {
+            self.capacity = desired.saturating_add(self.account.node.layout.reservation_for_growth());
+        }
+        Ok(true)
+    }
+
+    fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
+        self.revert_growth(&error);
+        Ok(())
+    }
+
+    async fn table_growing(
+        &mut self,
+        current: usize,
+        desired: usize,
+        maximum: Option<usize>,
+    ) -> wasmtime::Result<bool> {
+        if maximum.is_some_and(|maximum| desired > maximum) {
+            return Ok(false);
+        }
+        self.grow((desired.saturating_sub(current) as u64).saturating_mul(TABLE_ELEMENT_BYTES), 0).await
+    }
+
+    fn table_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
+        self.revert_growth(&error);
+        Ok(())
+    }
+}
+
+/// Counts an instance as waiting for memory.
+struct StallGuard {
+    account: Arc<Account>,
+    since: Instant,
+}
+
+impl StallGuard {
+    fn new(account: &Arc<Account>) -> Self {
+        account.usage.lock().stalled += 1;
+        Self { account: account.clone(), since: Instant::now() }
+    }
+}
+
+impl Drop for StallGuard {
+    fn drop(&mut self) {
+        self.account.usage.lock().stalled -= 1;
+    }
+}
+
+/// Counts an instance as idle: its owner ends it when [`Account::reclaim`] is notified.
+pub(crate) struct Idle(Arc<Account>);
+
+impl Idle {
+    /// `None` if another instance of the container waits for memory: this one should end instead.
+    #[inline]
+    pub(crate) fn new(account: &Arc<Account>) -> Option<Self> {
+        let mut usage = account.usage.lock();
+        (usage.stalled == 0).then(|| {
+            usage.idle += 1;
+            Self(account.clone())
+        })
+    }
+}
+
+impl Drop for Idle {
+    fn drop(&mut self) {
+        self.0.usage.lock().idle -= 1;
+    }
+}
+
+/// Makes a store's account act. A store has only one call hook, so `observe` is called from this one.
+pub(crate) fn enforce<T: Accounted>(
+    store: &mut Store<T>,
+    mut observe: impl FnMut(&mut StoreContextMut<'_, T>, CallHook) + Send + Sync + 'static,
+) {
+    // The host copies the arguments of a call before it can count them.
+    let largest_call = store.data_mut().accounted().0.account.node.largest_copy();
+    store.set_hostcall_fuel(largest_call.min(store.hostcall_fuel()));
+    store.limiter_async(|guest| guest.accounted().0);
+    store.call_hook(move |mut store, hook| {
+        observe(&mut store, hook);
+        let on_stack = 0_u8;
+        let here = std::ptr::from_ref(&on_stack).addr();
+        match hook {
+            CallHook::ReturningFromHost => return after_host_call(&mut store, here),
+            CallHook::CallingWasm => {
+                let (top, _) = &mut store.data_mut().accounted().0.stack;
+                // The host also calls the guest's allocator from within a host call, further down the same stack.
+                if top.wrapping_sub(here) > 2 * MAX_STACK_BYTES {
+                    *top = here;
+                }
+            }
+            CallHook::CallingHost | CallHook::ReturningFromWasm => {}
+        }
+        Ok(())
+    });
+}
+
+#[inline]
+fn after_host_call<T: Accounted>(store: &mut StoreContextMut<'_, T>, here: usize) -> wasmtime::Result<()> {
+    if store.data_mut().accounted().0.descriptors.is_census_due() {
+        census(store);
+        store.data_mut().accounted().0.check_files()?;
+    }
+    let (instance, _) = store.data_mut().accounted();
+    let (added, removed) = instance.descriptors.buffer_change();
+    let added = added + instance.stack_growth(here);
+    if added + removed == 0 && instance.account.heap.bytes().abs_diff(instance.heap) < ACCOUNTING_STEP_BYTES {
+        return Ok(());
+    }
+    instance.check(added, removed)
+}

@@ -1,0 +1,125 @@
+//! A container's configuration values: the files of a directory, read at each call so that values follow a mounted
+//! ConfigMap, and then the environment.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use sampan_images::{SPIN_TEMPLATE, SPIN_VARIABLE};
+
+use super::Launch;
+use crate::fs::inside;
+
+/// The most bytes that a call returns.
+const MAX_BYTES: usize = 4 << 20;
+
+/// The sources of a container's configuration. Blocking.
+struct Sources<'a> {
+    directory: Option<File>,
+    launch: &'a Launch,
+}
+
+impl<'a> Sources<'a> {
+    fn of(launch: &'a Launch) -> io::Result<Self> {
+        let path = launch.variable("SAMPAN_CONFIG_DIR").unwrap_or("/etc/config");
+        Ok(Self { directory: inside::directory(&launch.files, path.as_ref())?, launch })
+    }
+
+    fn get(&self, key: &str) -> io::Result<Option<String>> {
+        match self.spin(SPIN_TEMPLATE, key) {
+            Some(template) => expand(template, &|name| self.plain(name)).map(Some),
+            None => self.plain(key),
+        }
+    }
+
+    fn plain(&self, key: &str) -> io::Result<Option<String>> {
+        if let Some(directory) = self.directory.as_ref().filter(|_| is_file_name(key))
+            && let Some(bytes) = inside::read(directory, key, MAX_BYTES)?
+        {
+            let binary =
+                |_| io::Error::new(ErrorKind::InvalidData, format!("the value of {key} is not UTF-8"));
+            let text = str::from_utf8(&bytes).map_err(binary)?;
+            return Ok(Some(text.trim_start_matches('\u{feff}').to_owned()));
+        }
+        Ok(self.launch.variable(key).or_else(|| self.spin(SPIN_VARIABLE, key)).map(str::to_owned))
+    }
+
+    fn spin(&self, prefix: &str, key: &str) -> Option<&str> {
+        self.launch.variable(&format!("{prefix}{}", key.to_ascii_uppercase()))
+    }
+
+    /// All values that are text, by key.
+    fn all(&self) -> io::Result<Vec<(String, String)>> {
+        let variables = self.launch.environment().iter().map(|(name, _)| {
+            let of_spin = name.strip_prefix(SPIN_VARIABLE).or_else(|| name.strip_prefix(SPIN_TEMPLATE));
+            Ok(of_spin.map_or_else(|| name.clone(), str::to_ascii_lowercase))
+        });
+        let files = self.directory.as_ref().map(inside::names).transpose()?;
+        let (mut all, mut bytes) = (BTreeMap::new(), 0);
+        for key in variables.chain(files.into_iter().flatten()) {
+            let key = key?;
+            match self.get(&key) {
+                Ok(Some(value)) => {
+                    bytes += key.len() + value.len();
+                    all.insert(key, value);
+                }
+                Err(error) if error.kind() != ErrorKind::InvalidData => return Err(error),
+                _ => {}
+            }
+            within_limit(bytes)?;
+        }
+        Ok(all.into_iter().collect())
+    }
+}
+
+/// Whether a key can be the name of a file in a mounted ConfigMap or Secret.
+pub(crate) fn is_file_name(key: &str) -> bool {
+    (1..=255).contains(&key.len()) && !key.contains(['/', '\0']) && !key.starts_with("..")
+}
+
+fn within_limit(bytes: usize) -> io::Result<()> {
+    if bytes > MAX_BYTES {
+        return Err(io::Error::other(format!("the configuration is larger than {MAX_BYTES} bytes")));
+    }
+    Ok(())
+}
+
+/// Replaces each `{{ name }}` by the variable's value.
+fn expand(mut template: &str, value: &dyn Fn(&str) -> io::Result<Option<String>>) -> io::Result<String> {
+    let mut text = String::new();
+    while let Some((before, rest)) = template.split_once("{{")
+        && let Some((name, after)) = rest.split_once("}}")
+    {
+        let name = name.trim();
+        text += before;
+        text += &value(name)?.ok_or_else(|| {
+            let variable = name.to_ascii_uppercase();
+            io::Error::other(format!(
+                "the variable {name} has no value; set {SPIN_VARIABLE}{variable} in the container"
+            ))
+        })?;
+        within_limit(text.len())?;
+        template = after;
+    }
+    Ok(text + template)
+}
+
+/// Replaces the variables in a template of a Spin application by their present values. Blocking.
+///
+/// # Errors
+/// When a variable has no value, or its file cannot be read.
+pub(crate) fn resolve(launch: &Launch, template: &str) -> io::Result<String> {
+    let sources = Sources::of(launch)?;
+    expand(template, &|name| sources.plain(name))
+}
+
+/// The present value of a key.
+pub(crate) async fn get(launch: &Arc<Launch>, key: String) -> io::Result<Option<String>> {
+    launch.blocking(move |launch| Sources::of(launch)?.get(&key)).await
+}
+
+/// The present values of all keys that have text.
+pub(crate) async fn all(launch: &Arc<Launch>) -> io::Result<Vec<(String, String)>> {
+    launch.blocking(|launch| Sources::of(launch)?.all()).await
+}

@@ -1,0 +1,234 @@
+//! The addresses of a container's ports: the pod's own, and the node's for host
+//! ports. A host port of a handler is one more listening socket of the handler; for a command
+//! the node has a socket that forwards connections to the pod. The pod sees the node as their client, so the network
+//! policies are applied here.
+//!
+//! The node's addresses are bound one by one: on a node without privileges, a socket on the wildcard address
+//! would block the port for every pod.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use sampan_cri::{ContainerConfig, ContainerPort};
+use sampan_http::buffers::copy::{IDLE_CONNECTION, copy_bidirectional};
+use sampan_http::buffers::{Allowance, Pools, socket};
+use sampan_resources::Consumer;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::Container;
+use crate::net::{PodNet, bind};
+
+/// The port of a handler that declares no ports.
+const DEFAULT_PORT: u16 = 8080;
+
+/// A container has a host port with this protocol, which is not TCP.
+#[derive(Debug, thiserror::Error)]
+#[error("hostPort for {0} is not supported, only for TCP")]
+pub(crate) struct UnsupportedProtocol(String);
+
+/// Refuses host ports that are not supported.
+///
+/// # Errors
+/// When a host port is not for TCP.
+pub(crate) fn check(config: &ContainerConfig) -> Result<(), UnsupportedProtocol> {
+    let other = config.ports.iter().find(|port| port.host_port.is_some() && port.protocol != "TCP");
+    match other {
+        Some(port) => Err(UnsupportedProtocol(port.protocol.clone())),
+        None => Ok(()),
+    }
+}
+
+/// The addresses on which a handler listens.
+pub(crate) fn of_handler(ports: &[ContainerPort], net: &PodNet, node: &[IpAddr]) -> Vec<SocketAddr> {
+    let tcp: Vec<_> = ports.iter().filter(|port| port.protocol == "TCP").collect();
+    let mut own: Vec<u16> = tcp.iter().map(|port| port.container_port).collect();
+    if own.is_empty() {
+        own.push(DEFAULT_PORT);
+    }
+    if net.is_host_network() {
+        return addresses(node, own);
+    }
+    let mut all = addresses(net.addresses(), own);
+    all.extend(tcp.iter().flat_map(|port| on_node(port, node)));
+    all
+}
+
+/// The node's addresses for a port's `hostPort`.
+fn on_node(port: &ContainerPort, node: &[IpAddr]) -> Vec<SocketAddr> {
+    addresses(port.host_ip.as_ref().map_or(node, std::slice::from_ref), port.host_port)
+}
+
+/// The container's port behind an address of its pod, or of the node.
+pub(crate) fn container_port(ports: &[ContainerPort], net: &PodNet, at: SocketAddr) -> u16 {
+    let leads_there =
+        |port: &&ContainerPort| port.protocol == "TCP" && on_node(port, &[at.ip()]).contains(&at);
+    let host_port = ports.iter().find(leads_there).filter(|_| !net.addresses().contains(&at.ip()));
+    host_port.map_or(at.port(), |port| port.container_port)
+}
+
+fn addresses(at: &[IpAddr], ports: impl IntoIterator<Item = u16>) -> Vec<SocketAddr> {
+    ports.into_iter().flat_map(|port| at.iter().map(move |address| SocketAddr::new(*address, port))).collect()
+}
+
+/// The forwarded addresses of a command's host ports: from, to.
+pub(crate) fn of_command(
+    ports: &[ContainerPort],
+    net: &PodNet,
+    node: &[IpAddr],
+) -> Vec<(SocketAddr, SocketAddr)> {
+    let Some(pod) = net.address().filter(|_| !net.is_host_network()) else { return vec![] };
+    let forward = |port: &ContainerPort| {
+        let target = SocketAddr::new(pod, port.container_port);
+        on_node(port, node).into_iter().map(move |from| (from, target))
+    };
+    ports.iter().filter(|port| port.protocol == "TCP").flat_map(forward).collect()
+}
+
+/// The forwarded ports of a command.
+pub(crate) struct Forwards {
+    stop: CancellationToken,
+    tasks: TaskTracker,
+}
+
+/// Starts forwarding connections. Must be called within the handlers' tokio runtime.
+///
+/// # Errors
+/// When an address is not available; then nothing is forwarded.
+pub(crate) fn forward(
+    pairs: &[(SocketAddr, SocketAddr)],
+    container: &Arc<Container>,
+) -> io::Result<Forwards> {
+    let bound = pairs.iter().map(|(from, to)| Ok((bind(*from)?, *from, *to)));
+    let forwards = Forwards { stop: CancellationToken::new(), tasks: TaskTracker::new() };
+    for (listener, from, target) in bound.collect::<io::Result<Vec<_>>>()? {
+        let (stop, tasks, container) = (forwards.stop.clone(), forwards.tasks.clone(), container.clone());
+        let port = container_port(&container.config.ports, &container.net, from);
+        forwards.tasks.spawn(async move {
+            stop.run_until_cancelled(accept(listener, (target, port), &container, &stop, &tasks)).await;
+        });
+    }
+    Ok(forwards)
+}
+
+impl Forwards {
+    /// Closes sockets and connections; after it returns, the ports are free.
+    pub(crate) async fn end(self) {
+        self.stop.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+}
+
+async fn accept(
+    listener: TcpListener,
+    (target, port): (SocketAddr, u16),
+    container: &Container,
+    stop: &CancellationToken,
+    tasks: &TaskTracker,
+) {
+    let allowance = Pools::of(Consumer::Traffic).allowance();
+    socket::limit_clients(&listener);
+    loop {
+        match listener.accept().await {
+            Ok((stream, client)) if !container.net.admits(client, port) => drop(stream.set_zero_linger()),
+            Ok((stream, client)) => {
+                // At the container's cap, the connection is closed.
+                let Ok(sockets) = container.account.take_descriptors(2) else { continue };
+                let Some(memory) = allowance.connections().take(IDLE_CONNECTION) else { continue };
+                let (stop, net, allowance) = (stop.clone(), container.net.clone(), allowance.clone());
+                tasks.spawn(async move {
+                    let _leases = (sockets, memory);
+                    tokio::select! {
+                        () = stop.cancelled() => {}
+                        () = net.until_client_forbidden(client, port) => {}
+                        carried = proxy_connection(stream, target, &allowance) => if let Err(error) = carried {
+                            tracing::debug!(%target, %error, "a forwarded connection ended early");
+                        },
+                    }
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept connections to a host port");
+                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
+
+async fn proxy_connection(
+    mut stream: TcpStream,
+    target: SocketAddr,
+    allowance: &Allowance,
+) -> io::Result<()> {
+    let mut pod = socket::connect(target).await?;
+    stream.set_nodelay(true)?;
+    pod.set_nodelay(true)?;
+    // Without a reset the kernel would keep the unsent data.
+    copy_bidirectional(&mut stream, &mut pod, allowance).await.inspect_err(|_| drop(stream.set_zero_linger()))
+}
+
+#[cfg(test)]
+mod tests {
+    use sampan_cri::{PodRef, SandboxConfig};
+
+    use super::*;
+    use crate::net::HostNetwork;
+
+    fn net(host_network: bool) -> PodNet {
+        let config = SandboxConfig {
+            pod: PodRef { namespace: "default".into(), name: "web".into(), uid: "1".into() },
+            attempt: 0,
+            hostname: "web".into(),
+            addresses: vec!["127.42.0.7".parse().unwrap()],
+            host_network,
+            log_directory: "/tmp".into(),
+            host_aliases: vec![],
+            dns: sampan_cri::DnsConfig::default(),
+            linux: Default::default(),
+        };
+        PodNet::new(&config, Arc::new(HostNetwork::default()))
+    }
+
+    fn port(container_port: u16, host_port: Option<u16>, protocol: &str) -> ContainerPort {
+        ContainerPort { name: None, container_port, host_port, host_ip: None, protocol: protocol.into() }
+    }
+
+    fn texts(addresses: &[SocketAddr]) -> Vec<String> {
+        addresses.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn a_handler_listens_on_the_pod_and_for_host_ports_on_the_node() {
+        let node: Vec<IpAddr> = vec!["127.0.0.1".parse().unwrap(), "192.0.2.1".parse().unwrap()];
+        let ports = [port(80, Some(8000), "TCP"), port(53, None, "UDP"), port(81, None, "TCP")];
+        assert_eq!(
+            texts(&of_handler(&ports, &net(false), &node)),
+            ["127.42.0.7:80", "127.42.0.7:81", "127.0.0.1:8000", "192.0.2.1:8000"]
+        );
+        assert_eq!(texts(&of_handler(&[], &net(false), &node)), ["127.42.0.7:8080"]);
+        assert_eq!(
+            texts(&of_handler(&[port(80, Some(80), "TCP")], &net(true), &node)),
+            ["127.0.0.1:80", "192.0.2.1:80"]
+        );
+    }
+
+    #[test]
+    fn policies_see_the_containers_port_behind_a_host_port() {
+        let ports = [port(80, Some(81), "TCP"), port(81, None, "TCP"), port(53, Some(82), "UDP")];
+        for (at, expected) in [("192.0.2.1:81", 80), ("127.42.0.7:81", 81), ("192.0.2.1:82", 82)] {
+            assert_eq!(container_port(&ports, &net(false), at.parse().unwrap()), expected, "{at}");
+        }
+    }
+
+    #[test]
+    fn a_commands_host_ports_lead_to_its_pod() {
+        let node: Vec<IpAddr> = vec!["127.0.0.1".parse().unwrap()];
+        let ports = [port(80, Some(8000), "TCP"), port(81, None, "TCP")];
+        let forwarded = of_command(&ports, &net(false), &node);
+        assert_eq!(forwarded, [("127.0.0.1:8000".parse().unwrap(), "127.42.0.7:80".parse().unwrap())]);
+        assert_eq!(of_command(&ports, &net(true), &node), []);
+    }
+}

@@ -1,0 +1,159 @@
+//! The data that a container's instances are started with: built for the first instance, then shared.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use sampan_cri::ContainerConfig;
+use sampan_images::ImageConfig;
+
+use super::command_line::{ImageDefaults, arguments, environment, working_directory};
+use super::commands::MAIN;
+use super::grants::Grants;
+use crate::account::FileThreads;
+use crate::fs::{Handle, MaterialisedFiles, Volume, inside};
+
+/// Arguments, environment and files of a container.
+pub(crate) struct Launch {
+    /// The number of the program in its container.
+    pub number: u32,
+    arguments: Vec<String>,
+    environment: Arc<[(String, String)]>,
+    working_dir: String,
+    /// The container's files on disk.
+    pub files: MaterialisedFiles,
+    /// One for each of its preopened directories.
+    pub volumes: Arc<[Arc<Volume>]>,
+    /// The threads for its blocking calls.
+    pub threads: FileThreads,
+    /// What a component of a Spin application may use; `None` for other programs, which may use everything.
+    pub grants: Option<Arc<Grants>>,
+}
+
+/// The image's defaults for arguments and environment.
+#[must_use]
+pub(crate) fn defaults(image: &ImageConfig) -> ImageDefaults<'_> {
+    ImageDefaults {
+        entrypoint: &image.entrypoint,
+        cmd: &image.cmd,
+        env: &image.env,
+        working_dir: image.working_dir.as_deref(),
+    }
+}
+
+impl Launch {
+    /// Combines the container's configuration with the image's.
+    #[must_use]
+    pub(crate) fn new(
+        config: &ContainerConfig,
+        image: &ImageConfig,
+        hostname: &str,
+        (files, volumes): (MaterialisedFiles, Arc<[Arc<Volume>]>),
+        threads: FileThreads,
+    ) -> Self {
+        let image = defaults(image);
+        let working_dir = working_directory(config, image);
+        let mut environment = environment(config, image, hostname);
+        // Preview 1 has no working directory; guests read this variable instead.
+        if working_dir != "/" && !environment.iter().any(|(name, _)| name == "PWD") {
+            environment.push(("PWD".to_owned(), working_dir.clone()));
+        }
+        Self {
+            number: MAIN,
+            arguments: arguments(config, image),
+            environment: environment.into(),
+            working_dir,
+            files,
+            volumes,
+            threads,
+            grants: None,
+        }
+    }
+
+    /// The same for another command in the same container; `variables` are added to the environment.
+    #[must_use]
+    pub(crate) fn of_command(&self, arguments: Vec<String>, variables: Vec<(String, String)>) -> Self {
+        let mut environment = self.environment.to_vec();
+        environment.retain(|(name, _)| !variables.iter().any(|(other, _)| other == name));
+        environment.extend(variables);
+        Self {
+            number: self.number,
+            arguments,
+            environment: environment.into(),
+            working_dir: self.working_dir.clone(),
+            files: self.files.clone(),
+            volumes: self.volumes.clone(),
+            threads: self.threads.clone(),
+            grants: None,
+        }
+    }
+
+    /// The program and its arguments.
+    pub(crate) fn arguments(&self) -> &[String] {
+        &self.arguments
+    }
+
+    /// The same in one line.
+    pub(crate) fn command_line(&self) -> String {
+        self.arguments.join(" ")
+    }
+
+    /// The environment variables.
+    pub(crate) fn environment(&self) -> &Arc<[(String, String)]> {
+        &self.environment
+    }
+
+    /// The value of an environment variable.
+    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+        self.environment.iter().rfind(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
+
+    /// The working directory.
+    #[must_use]
+    pub(crate) fn working_dir(&self) -> &str {
+        &self.working_dir
+    }
+
+    /// How many descriptors a WASI context opens.
+    pub(crate) fn descriptors(&self) -> u64 {
+        self.files.preopens.len() as u64
+    }
+
+    /// Runs blocking work on its files.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let launch = self.clone();
+        self.threads.run(move || work(&launch)).await
+    }
+
+    /// See [`inside::keep`].
+    pub(crate) fn keep(&self, directory: &Path, file: File) -> io::Result<Arc<Handle>> {
+        inside::keep(&self.files, &self.volumes, directory, file)
+    }
+
+    /// See [`inside::writable_directory`].
+    pub(crate) fn writable_directory(&self, path: &Path) -> io::Result<Handle> {
+        inside::writable_directory(&self.files, &self.volumes, path)
+    }
+
+    /// Opens its preopened directories, in their order.
+    ///
+    /// # Errors
+    /// When one cannot be opened.
+    pub(crate) async fn open_directories(self: &Arc<Self>) -> io::Result<Vec<Arc<Handle>>> {
+        let open = |launch: &Self| {
+            let mounts = launch.files.preopens.iter().zip(launch.volumes.iter());
+            mounts
+                .map(|(preopen, volume)| Ok(Arc::new(Handle::of_mount(volume, preopen.open()?.into()))))
+                .collect()
+        };
+        // Waiting for a thread would take a good part of a request's time.
+        if self.volumes.iter().all(|volume| volume.is_local()) {
+            return open(self);
+        }
+        Box::pin(self.blocking(open)).await
+    }
+}

@@ -1,0 +1,409 @@
+//! One container: its configuration, account, files, log and state. It knows nothing of wasmtime's stores, nor of the way
+//! in which its program is run.
+
+mod allowed_hosts;
+pub(crate) mod calls;
+pub(crate) mod command_line;
+pub(crate) mod commands;
+pub(crate) mod config;
+pub(crate) mod exit;
+pub(crate) mod grants;
+pub(crate) mod host_ports;
+mod launch;
+pub(crate) mod profile;
+pub(crate) mod requests;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use sampan_cri::{ContainerConfig, ContainerId, ContainerState, ContainerStatus, RuntimeError, Succession};
+use sampan_http::proxy::Proxies;
+use sampan_images::ImageConfig;
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
+
+use self::calls::Components;
+use self::commands::Commands;
+pub(crate) use self::exit::Termination;
+use self::grants::Grants;
+pub(crate) use self::launch::Launch;
+use self::launch::defaults;
+use self::profile::Profiler;
+use self::requests::Requests;
+use crate::account::heap::Owner;
+use crate::account::{Account, FileThreads, Writer};
+use crate::fs::{self, NameFiles, Plan, Volumes};
+use crate::logs::{Log, Source};
+use crate::net::PodNet;
+use crate::net::traffic::Traffic;
+use crate::outgoing::{Certificates, Client};
+use crate::record::{ContainerRecord, Records};
+use crate::stdio::output::{ContainerStream, Sessions};
+use crate::stdio::terminal::Terminal;
+use crate::stdio::{Pipe, Stdin, Stdio};
+
+/// After the end of a container that has used so many bytes, free pages are returned to the kernel at once.
+const LARGE_PEAK: u64 = 8 << 20;
+/// How long a container's end waits without progress while its copies of single files are written back to volumes, which
+/// may hang.
+const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A container of this run of the node.
+pub(crate) struct Container {
+    /// Its record on disk.
+    record: Mutex<ContainerRecord>,
+    /// Its configuration.
+    pub config: ContainerConfig,
+    /// Its pod's network.
+    pub net: Arc<PodNet>,
+    /// Its client for outgoing requests, from the first one on.
+    http_client: OnceLock<Arc<Client>>,
+    /// Its log.
+    pub log: Log,
+    /// Its standard input.
+    pub stdin: Stdin,
+    /// The sessions that are attached to it.
+    pub sessions: Arc<Sessions>,
+    /// The line editor of its terminal, if it has one.
+    pub terminal: Mutex<Terminal>,
+    /// Its memory, CPU time, descriptors and instances.
+    pub account: Arc<Account>,
+    /// Cancelled when it is asked to end.
+    pub stop: CancellationToken,
+    /// Cancelled when it is killed.
+    pub kill: CancellationToken,
+    /// Cancelled when it has ended.
+    pub ended: CancellationToken,
+    /// Cancelled when one of its guests listens on a TCP port.
+    pub listening: CancellationToken,
+    state: Mutex<ContainerState>,
+    /// The commands that run in it beside its own program.
+    pub commands: Commands,
+    /// The threads for its blocking calls.
+    pub threads: FileThreads,
+    volumes: Arc<Volumes>,
+    plan: Plan,
+    name_files: NameFiles,
+    /// Held while its files are created: that goes on when the request or the command that began it has ended.
+    materialising: Arc<Mutex<()>>,
+    /// One for each component of its image.
+    launches: Box<[OnceCell<Arc<Launch>>]>,
+    /// Its routes, for calls between the components of an application.
+    pub router: OnceLock<Weak<dyn Components>>,
+    /// Samples the stacks of its guests on demand.
+    pub profiler: Profiler,
+    /// The requests that the container has received, if it is an HTTP handler.
+    pub requests: Requests,
+    /// The bytes that it has received and sent.
+    pub traffic: Traffic,
+    /// Whether it has sessions at MQTT brokers.
+    pub has_sessions: AtomicBool,
+    /// Set before it is asked to end, if it will not run again.
+    pub succession: OnceLock<Succession>,
+}
+
+/// What a container is created from, beside its configuration.
+pub(crate) struct ContainerParts {
+    /// Its record.
+    pub record: ContainerRecord,
+    /// Its pod's network.
+    pub net: Arc<PodNet>,
+    /// Its log.
+    pub log: Log,
+    /// How many components its image has.
+    pub components: usize,
+    /// The plan of its files.
+    pub plan: Plan,
+    /// Its pod's files in `/etc`.
+    pub name_files: NameFiles,
+    /// The threads for its blocking calls.
+    pub threads: FileThreads,
+    /// The node's volumes.
+    pub volumes: Arc<Volumes>,
+    /// Its account.
+    pub account: Arc<Account>,
+}
+
+impl Container {
+    /// Creates a container without starting it.
+    #[must_use]
+    pub(crate) fn new(config: ContainerConfig, making: ContainerParts) -> Self {
+        let stop = CancellationToken::new();
+        let stdin = if config.stdin {
+            Stdin::new(Pipe::default(), stop.clone(), config.tty)
+        } else {
+            Stdin::closed()
+        };
+        Self {
+            account: making.account,
+            record: Mutex::new(making.record),
+            config,
+            net: making.net,
+            http_client: OnceLock::new(),
+            log: making.log,
+            stdin,
+            sessions: Arc::default(),
+            terminal: Mutex::default(),
+            stop,
+            kill: CancellationToken::new(),
+            ended: CancellationToken::new(),
+            listening: CancellationToken::new(),
+            state: Mutex::new(ContainerState::Created),
+            threads: making.threads,
+            volumes: making.volumes,
+            materialising: Arc::default(),
+            plan: making.plan,
+            name_files: making.name_files,
+            commands: Commands::default(),
+            launches: (0..making.components).map(|_| OnceCell::new()).collect(),
+            router: OnceLock::new(),
+            profiler: Profiler::default(),
+            requests: Requests::default(),
+            traffic: Traffic::default(),
+            has_sessions: AtomicBool::new(false),
+            succession: OnceLock::new(),
+        }
+    }
+
+    /// The standard streams of one of its instances.
+    #[must_use]
+    pub(crate) fn streams(&self, stdin: Stdin) -> Stdio {
+        let output = |source| ContainerStream::new(&self.log, &self.sessions, source, self.config.tty);
+        Stdio { stdin, stdout: Box::new(output(Source::Stdout)), stderr: Box::new(output(Source::Stderr)) }
+    }
+
+    /// Its state.
+    #[must_use]
+    pub(crate) fn state(&self) -> ContainerState {
+        self.state.lock().clone()
+    }
+
+    /// Its state, ID and names.
+    #[must_use]
+    pub(crate) fn status(&self) -> ContainerStatus {
+        self.record.lock().status(self.state())
+    }
+
+    /// A copy of its record.
+    #[must_use]
+    pub(crate) fn record(&self) -> ContainerRecord {
+        self.record.lock().clone()
+    }
+
+    /// Its CPU throttling and network traffic.
+    #[must_use]
+    pub(crate) fn counters(&self) -> sampan_cri::ContainerCounters {
+        sampan_cri::ContainerCounters {
+            throttling: self.account.cpu.throttling(),
+            pod_network: Vec::new(),
+            own_network: Some(self.traffic.counters()),
+        }
+    }
+
+    /// Changes its state from created to running.
+    ///
+    /// # Errors
+    /// When it is running already or has ended.
+    pub(crate) fn mark_running(&self) -> Result<(), RuntimeError> {
+        let mut state = self.state.lock();
+        match *state {
+            ContainerState::Created => {
+                *state = ContainerState::Running { started_at: SystemTime::now() };
+                Ok(())
+            }
+            ContainerState::Running { .. } => {
+                Err(RuntimeError::Start { why: "the container is already running".into() })
+            }
+            ContainerState::Exited(_) => Err(RuntimeError::Start { why: "the container has ended".into() }),
+        }
+    }
+
+    /// The data that the instances of its own program are started with; the first call creates its files.
+    ///
+    /// # Errors
+    /// When its files cannot be created; the error names the path.
+    pub(crate) async fn launch(&self, records: &Records, image: &ImageConfig) -> io::Result<Arc<Launch>> {
+        self.launch_component(records, image, 0).await
+    }
+
+    /// The same for the component with this index. Each has a root directory of its own, and all have the volumes.
+    ///
+    /// # Errors
+    /// As above, and when the component's permissions are invalid.
+    pub(crate) async fn launch_component(
+        &self,
+        records: &Records,
+        image: &ImageConfig,
+        index: usize,
+    ) -> io::Result<Arc<Launch>> {
+        let launch =
+            self.launches.get(index).ok_or_else(|| io::Error::other("the image has no such component"))?;
+        if let Some(launch) = launch.get() {
+            return Ok(launch.clone());
+        }
+        let id = self.record.lock().id.clone();
+        let mut own = records.new_files_of(&id);
+        if index > 0 {
+            own.push(format!("component-{index}"));
+        }
+        launch.get_or_try_init(|| Box::pin(self.prepare(image, own))).await.cloned()
+    }
+
+    async fn prepare(&self, image: &ImageConfig, own: PathBuf) -> io::Result<Arc<Launch>> {
+        let working_dir = command_line::working_directory(&self.config, defaults(image));
+        let (plan, name_files, archive) = (self.plan.clone(), self.name_files.clone(), image.files.clone());
+        let (volumes, threads, materialising) =
+            (self.volumes.clone(), self.threads.clone(), self.materialising.clone());
+        let writer: Arc<dyn Writer> = self.account.clone();
+        let files = self.threads.run(move || {
+            let _alone = materialising.lock();
+            let files = fs::materialise(&plan, &working_dir, &own, archive.as_deref())?;
+            name_files.write(&plan, &files, &own)?;
+            volumes.mount(&files, &own, &threads, &writer).map(|volumes| (files, volumes))
+        });
+        let (files, threads) = (Owner::NODE.poll(files).await?, self.threads.clone());
+        let mut launch = Launch::new(&self.config, image, self.net.hostname(), files, threads);
+        let Some(permissions) = image.permissions.clone() else { return Ok(Arc::new(launch)) };
+        let log = self.log.clone();
+        let granted = self.threads.run(move || {
+            let grants = Grants::resolve(permissions, |template| config::resolve(&launch, template), log)?;
+            launch.grants = Some(Arc::new(grants));
+            Ok(Arc::new(launch))
+        });
+        Owner::NODE.poll(granted).await
+    }
+
+    /// The data that the instances of its own program were started with.
+    ///
+    /// # Errors
+    /// Before its first instance.
+    pub(crate) fn launched(&self) -> io::Result<&Arc<Launch>> {
+        let launch = self.launches.first().and_then(OnceCell::get);
+        launch.ok_or_else(|| io::Error::other("the container has not started"))
+    }
+
+    /// Its client for outgoing requests; the first call creates it.
+    ///
+    /// # Errors
+    /// Before its first instance.
+    pub(crate) fn http_client(&self) -> io::Result<Arc<Client>> {
+        let launch = self.launched()?;
+        let client = self.http_client.get_or_init(|| {
+            let variable = |name: &str| launch.variable(name).map(str::to_owned);
+            let proxies = Proxies::from_variables(variable);
+            let certificates = Certificates::new(
+                variable,
+                launch.working_dir(),
+                launch.files.clone(),
+                launch.threads.clone(),
+            );
+            Arc::new(Client::new(
+                self.net.clone(),
+                self.account.clone(),
+                self.ended.clone(),
+                proxies,
+                certificates,
+            ))
+        });
+        Ok(client.clone())
+    }
+
+    /// The first step of its end: says why in its log, and closes that.
+    pub(crate) async fn close_log(&self, ended: &Termination) {
+        if self.account.peak() >= LARGE_PEAK {
+            // The allocator would keep the pages for a while, and the container's next run would add to them.
+            mimalloc::collect(true);
+        }
+        if let Some(text) = ended.log_line() {
+            self.log.line(text);
+            let line = crate::stdio::output::translate_newlines(format!("{text}\n").into(), self.config.tty);
+            self.sessions.push(if self.config.tty { Source::Stdout } else { Source::Stderr }, &line);
+        }
+        self.log.close().await;
+    }
+
+    /// The last step of its end: records it in its files, its state and on disk. The caller sends the event.
+    pub(crate) async fn finish(&self, ended: Termination, records: &Records) {
+        let launches: Vec<_> = self.launches.iter().filter_map(OnceCell::get).cloned().collect();
+        let exit = ended.record(self.started_at(), SystemTime::now());
+        let record = {
+            let mut record = self.record.lock();
+            record.exit = Some((&exit).into());
+            record.clone()
+        };
+        let has_copies = launches.iter().any(|launch| launch.files.has_copies());
+        if has_copies {
+            self.write_back(launches, records.clone(), record.id.clone()).await;
+        }
+        let (records, account) = (records.clone(), self.account.clone());
+        let saved = tokio::task::spawn_blocking(move || {
+            if !has_copies {
+                records.remove_files(&record.id);
+            }
+            account.release_files();
+            records.save_container(&record)
+        });
+        if let Ok(Err(error)) = saved.await {
+            tracing::warn!(%error, "failed to record a container's exit");
+        }
+        *self.state.lock() = ContainerState::Exited(exit);
+        self.ended.cancel();
+        self.sessions.end();
+    }
+
+    /// Writes its copies of single files back, and removes its files. It waits as long as that makes progress: its next run
+    /// would start from a partial file.
+    async fn write_back(&self, launches: Vec<Arc<Launch>>, records: Records, id: ContainerId) {
+        let progress = Arc::new(AtomicU64::new(0));
+        let copied = progress.clone();
+        let mut written = std::pin::pin!(self.threads.start(move || {
+            // Each component has its own copy of a file; that of the first one is written last.
+            launches.iter().rev().for_each(|launch| fs::write_back(&launch.files, &copied));
+            records.remove_files(&id);
+            Ok(())
+        }));
+        while tokio::time::timeout(WRITE_BACK_TIMEOUT, written.as_mut()).await.is_err() {
+            if progress.swap(0, Relaxed) == 0 {
+                tracing::warn!(
+                    container = self.config.name,
+                    "a container's files are still being written back at its end"
+                );
+                return;
+            }
+        }
+    }
+
+    /// Whether it takes no new work.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.stop.is_cancelled() || self.kill.is_cancelled()
+    }
+
+    /// When it was started, if it is running.
+    pub(crate) fn started_at(&self) -> Option<SystemTime> {
+        match *self.state.lock() {
+            ContainerState::Running { started_at } => Some(started_at),
+            _ => None,
+        }
+    }
+
+    /// Waits until the container has to end, and returns the reason. A guest that can notice the stop request
+    /// gets its grace period; any other guest is ended at once.
+    pub(crate) async fn must_end(&self, notices: impl Fn() -> bool) -> Termination {
+        let stopped = async {
+            self.stop.cancelled().await;
+            if notices() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.kill.cancelled() => Termination::Killed,
+            reason = self.account.killed() => Termination::OutOfMemory(reason),
+            () = stopped => Termination::Stopped,
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! CPU profiles of running containers, as folded stacks: the text format that speedscope and flame graph tools read.
+//!
+//! A guest's stack can only be read while it calls the host or yields. During a recording guests yield more often, and
+//! the time that they run between two such points is added up; each time the sum passes a period, the stack is sampled.
+//! Time in the host is not part of the profile.
+
+use std::collections::HashMap;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use sampan_engine::engine::FUEL_YIELD_INTERVAL;
+use wasmtime::{CallHook, FrameInfo, StoreContextMut, WasmBacktrace};
+
+use super::Container;
+use crate::account::heap::Owner;
+
+/// The command that records a profile in any WebAssembly container.
+pub(crate) const COMMAND: &str = "sampan-profile";
+/// The guests' time for each sample.
+const SAMPLE_PERIOD: Duration = Duration::from_millis(1);
+/// The default and the longest duration of a recording, in seconds.
+const DURATION_SECONDS: (u64, u64) = (10, 600);
+/// How many times as often guests yield during a recording.
+const YIELD_FACTOR: u64 = 32;
+/// The most bytes of distinct stacks; later ones are counted together.
+const MAX_BYTES: usize = 2 << 20;
+
+/// Why [`COMMAND`] has no profile to print.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProfileError {
+    #[error("usage: {COMMAND} [SECONDS], from 1 to {}", DURATION_SECONDS.1)]
+    Usage,
+    #[error("a profile of this container is being recorded already")]
+    AlreadyRecording,
+    #[error("the container's guests did not run during the recording")]
+    NoSamples,
+}
+
+/// The recording of a container, if there is one.
+#[derive(Default)]
+pub(crate) struct Profiler {
+    is_recording: AtomicBool,
+    recording: Mutex<Option<Box<Recording>>>,
+}
+
+#[derive(Default)]
+struct Recording {
+    /// The guests' time that no sample stands for yet.
+    unsampled: Duration,
+    /// Microseconds by stack.
+    stacks: HashMap<String, u128>,
+    bytes: usize,
+}
+
+/// Ends a recording when it is dropped, also if its client has left.
+struct RecordingGuard<'a>(&'a Profiler);
+
+impl Drop for RecordingGuard<'_> {
+    fn drop(&mut self) {
+        self.0.recording.lock().take();
+        self.0.is_recording.store(false, Relaxed);
+    }
+}
+
+/// Runs [`COMMAND`] with its arguments; returns the profile.
+///
+/// # Errors
+/// See [`ProfileError`].
+pub(crate) async fn record(container: &Container, arguments: &[String]) -> Result<String, ProfileError> {
+    let seconds = match arguments {
+        [] => Some(DURATION_SECONDS.0),
+        [seconds] => seconds.parse().ok().filter(|seconds| (1..=DURATION_SECONDS.1).contains(seconds)),
+        _ => None,
+    };
+    let seconds = seconds.ok_or(ProfileError::Usage)?;
+    let profiler = &container.profiler;
+    if profiler.is_recording.swap(true, Relaxed) {
+        return Err(ProfileError::AlreadyRecording);
+    }
+    let _active = RecordingGuard(profiler);
+    *profiler.recording.lock() = Some(Box::default());
+    // A container that ends earlier ends the recording.
+    let _ = tokio::time::timeout(Duration::from_secs(seconds), container.ended.cancelled()).await;
+    let recording = profiler.recording.lock().take().unwrap_or_default();
+    if recording.stacks.is_empty() {
+        return Err(ProfileError::NoSamples);
+    }
+    Ok(recording.folded())
+}
+
+impl Recording {
+    fn add(&mut self, mut stack: String, time: Duration) {
+        if !self.stacks.contains_key(&stack) {
+            self.bytes += stack.len();
+            if self.bytes > MAX_BYTES {
+                stack = "[other stacks]".to_owned();
+            }
+        }
+        *self.stacks.entry(stack).or_default() += time.as_micros();
+    }
+
+    fn folded(&self) -> String {
+        let mut stacks: Vec<_> = self.stacks.iter().collect();
+        stacks.sort_unstable();
+        stacks.into_iter().map(|(stack, microseconds)| format!("{stack} {microseconds}\n")).collect()
+    }
+}
+
+/// The profiler's part in one instance.
+pub(crate) struct Sampler {
+    container: Arc<Container>,
+    /// Whether the guest yields as often as a recording needs it.
+    is_sampling: bool,
+    /// Since when the guest runs, during a recording.
+    since: Option<Instant>,
+}
+
+impl Sampler {
+    pub(crate) fn new(container: &Arc<Container>) -> Self {
+        Self { container: container.clone(), is_sampling: false, since: None }
+    }
+
+    /// Called at each transition between guest and host.
+    #[inline]
+    pub(crate) fn observe<T>(&mut self, store: &mut StoreContextMut<'_, T>, hook: CallHook) {
+        let is_recording = self.container.profiler.is_recording.load(Relaxed);
+        if is_recording || self.is_sampling {
+            Owner::NODE.run(|| self.sample(store, hook, is_recording));
+        }
+    }
+
+    #[cold]
+    fn sample<T>(&mut self, store: &mut StoreContextMut<'_, T>, hook: CallHook, is_recording: bool) {
+        if hook.exiting_host() {
+            if std::mem::replace(&mut self.is_sampling, is_recording) != is_recording {
+                let factor = if is_recording { YIELD_FACTOR } else { 1 };
+                // This only fails in an engine without fuel.
+                let _ = store.fuel_async_yield_interval(Some(FUEL_YIELD_INTERVAL / factor));
+            }
+            self.since = is_recording.then(Instant::now);
+            return;
+        }
+        let Some(ran) = self.since.take().map(|since| since.elapsed()) else { return };
+        let mut recording = self.container.profiler.recording.lock();
+        let Some(recording) = recording.as_mut() else { return };
+        recording.unsampled += ran;
+        // A guest that has returned has no stack; the next sample stands for its time, too.
+        if recording.unsampled >= SAMPLE_PERIOD && matches!(hook, CallHook::CallingHost) {
+            let time = std::mem::take(&mut recording.unsampled);
+            recording.add(fold(WasmBacktrace::force_capture(&*store).frames()), time);
+        }
+    }
+}
+
+/// The frames' names from the root on, separated by semicolons.
+fn fold(frames: &[FrameInfo]) -> String {
+    let names = frames.iter().rev().map(|frame| {
+        let mut name = String::new();
+        // Writing to a String cannot fail.
+        let _ = match frame.func_name() {
+            Some(symbol) => wasmtime_environ::demangle_function_name(&mut name, symbol),
+            None => write!(name, "function {}", frame.func_index()),
+        };
+        name.replace(|character: char| character == ';' || character.is_control(), ",")
+    });
+    names.collect::<Vec<_>>().join(";")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_stacks_are_added_up_and_distinct_ones_are_limited() {
+        let mut recording = Recording::default();
+        for stack in ["main;work", "main", "main;work", &"x".repeat(MAX_BYTES)] {
+            recording.add(stack.to_owned(), SAMPLE_PERIOD);
+        }
+        assert_eq!(recording.folded(), "[other stacks] 1000\nmain 1000\nmain;work 2000\n");
+    }
+}

@@ -1,0 +1,35 @@
+//! Files for the tests of the modules that use them.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use sampan_cri::VolumeLimit;
+
+use super::{Handle, MaterialisedFiles, Preopen, Volumes};
+use crate::account::{FileThreads, Writer};
+
+impl Volumes {
+    /// A directory as a container without an account has it mounted.
+    pub(crate) fn mount_for_test(self: &Arc<Self>, directory: &Path) -> Handle {
+        struct NoopWriter;
+        impl Writer for NoopWriter {
+            fn wrote_to_memory(&self) -> io::Result<()> {
+                Ok(())
+            }
+
+            fn is_memory_counted(&self) -> bool {
+                true
+            }
+
+            fn report_full(&self, _: &VolumeLimit) {}
+        }
+        let mut files = MaterialisedFiles::default();
+        files.preopens.push(Preopen { host: directory.to_owned(), guest: "/".into(), read_only: false });
+        let volumes = self
+            .mount(&files, directory, &FileThreads::new().unwrap(), &(Arc::new(NoopWriter) as _))
+            .unwrap();
+        Handle::of_mount(&volumes[0], File::open(directory).unwrap().into())
+    }
+}

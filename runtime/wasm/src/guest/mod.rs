@@ -1,0 +1,137 @@
+//! A guest as wasmtime sees it: the state of its store ([`Guest`], [`CoreGuest`]), and WASI's core on top of its container.
+//!
+//! - [`files`], [`sockets`] and [`http`] replace or hook wasmtime's functions, and [`candidates`] adapts older versions;
+//! - [`program`] is a linked image, and [`mismatch`] tells where that does not fit the node;
+//! - [`instance`] creates stores and runs a command in one, and [`Instantiator`] creates short-lived instances;
+//! - [`HostState`] is what the instances of a container share through the interfaces beyond WASI.
+
+pub(crate) mod candidates;
+pub(crate) mod files;
+mod host_state;
+mod http;
+pub(crate) mod instance;
+mod instantiator;
+mod lifecycle;
+pub(crate) mod mismatch;
+pub(crate) mod program;
+pub(crate) mod sockets;
+
+use std::sync::Arc;
+
+use wasmtime::component::ResourceTable;
+use wasmtime_wasi::p1::WasiP1Ctx;
+use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
+use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
+
+use self::files::{CoreFiles, Files};
+pub(crate) use self::host_state::{HostState, SqliteLoadError, SqliteLoader};
+use self::http::Outgoing;
+pub(crate) use self::instantiator::Instantiator;
+use crate::account::{Accounted, InstanceAccount};
+use crate::container::calls::Depth;
+use crate::container::{Container, Launch};
+use crate::net::PodNet;
+
+/// The versions of WASI 0.2 and 0.3 that wasmtime's linker defines.
+pub(crate) const P2_VERSION: &str = "0.2.12";
+pub(crate) const P3_VERSION: &str = "0.3.0";
+/// How many host resources (streams, sockets, descriptors, requests) an instance may have at the same time.
+const MAX_RESOURCES: usize = 65_536;
+
+/// The state of a component's store.
+pub(crate) struct Guest {
+    wasi: WasiCtx,
+    table: ResourceTable,
+    /// Its open files. They are dropped after the table, whose entries share them.
+    pub files: Files,
+    http: WasiHttpCtx,
+    /// What it was started with.
+    pub launch: Arc<Launch>,
+    /// What it shares with the other instances of its container; see [`HostState::of`].
+    pub host: Option<Arc<HostState>>,
+    /// The hooks of its HTTP requests.
+    pub outgoing: Outgoing,
+    /// What it holds.
+    pub account: InstanceAccount,
+    /// Keeps the addresses of its sockets open.
+    pub ports: sampan_resources::ports::Owner,
+}
+
+impl Guest {
+    /// A guest of a container.
+    #[must_use]
+    pub(crate) fn new(
+        wasi: WasiCtx,
+        container: Arc<Container>,
+        host: Option<Arc<HostState>>,
+        launch: Arc<Launch>,
+        account: InstanceAccount,
+    ) -> Self {
+        let mut table = ResourceTable::new();
+        table.set_max_capacity(MAX_RESOURCES);
+        let outgoing =
+            Outgoing { container, grants: launch.grants.clone(), next: None, depth: Depth::default() };
+        Self {
+            wasi,
+            table,
+            files: Files::default(),
+            http: WasiHttpCtx::new(),
+            launch,
+            host,
+            outgoing,
+            account,
+            ports: Default::default(),
+        }
+    }
+
+    /// The guest's container.
+    #[must_use]
+    pub(crate) fn container(&self) -> &Arc<Container> {
+        &self.outgoing.container
+    }
+
+    /// The guest's resources.
+    pub(crate) fn table(&mut self) -> &mut ResourceTable {
+        &mut self.table
+    }
+
+    /// The pod's network.
+    #[must_use]
+    pub(crate) fn net(&self) -> &Arc<PodNet> {
+        &self.container().net
+    }
+}
+
+impl Accounted for Guest {
+    fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable) {
+        (&mut self.account, &mut self.table)
+    }
+}
+
+impl WasiView for Guest {
+    fn ctx(&mut self) -> WasiCtxView<'_> {
+        WasiCtxView { ctx: &mut self.wasi, table: &mut self.table }
+    }
+}
+
+impl WasiHttpView for Guest {
+    fn http(&mut self) -> WasiHttpCtxView<'_> {
+        WasiHttpCtxView { hooks: &mut self.outgoing, table: &mut self.table, ctx: &mut self.http }
+    }
+}
+
+/// The state of a core module's store.
+pub(crate) struct CoreGuest {
+    /// Preview 1.
+    pub wasi: WasiP1Ctx,
+    /// Its open files. They are dropped after the context, whose entries share them.
+    pub files: CoreFiles,
+    /// What it holds.
+    pub account: InstanceAccount,
+}
+
+impl Accounted for CoreGuest {
+    fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable) {
+        (&mut self.account, self.wasi.ctx().table)
+    }
+}

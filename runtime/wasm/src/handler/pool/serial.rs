@@ -1,0 +1,234 @@
+//! Instances that serve one request at a time and do nothing in between, as those of WASI 0.2 do. They need no task:
+//! a request borrows an idle one and runs it in the connection's own task. Only a guest that waits, or uses up its
+//! turn, continues in another task.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use futures::FutureExt as _;
+use futures::channel::oneshot;
+use http::Request;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until};
+use wasmtime::{Store, format_err};
+use wasmtime_wasi_http::handler::{ExpirationError, Proxy};
+use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
+use wasmtime_wasi_http::{WasiBody, WasiHttpView as _};
+
+use super::{Entry, Failure, Job, Outcome, Pool, Reply};
+use crate::account::{self, CpuMetered, InstanceAccount};
+use crate::container::calls::Depth;
+use crate::guest::Guest;
+use crate::handler::read_ahead::{MAX_DELAY, read_ahead};
+
+/// The instances of one component.
+pub(super) struct Instances {
+    idle: Mutex<Idle>,
+    /// A permit for each instance that may run.
+    running: Semaphore,
+    /// The requests that run or wait.
+    requests: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Idle {
+    /// The last one is used next, so that surplus ones expire.
+    instances: Vec<(Instance, account::Idle)>,
+    /// Whether a task drops them when they expire.
+    is_swept: bool,
+}
+
+struct Instance {
+    store: Store<Guest>,
+    entry: Entry,
+    served: usize,
+    /// `None` until it has served a request that is no probe, and after it has failed to respond.
+    expires: Option<Instant>,
+}
+
+/// Whoever has a response or an error first sends it.
+type SharedReply = Arc<Mutex<Option<Reply>>>;
+
+/// What a request is served with.
+enum Checkout {
+    Idle(Instance),
+    New(InstanceAccount),
+}
+
+/// Counts as a request of the handler until it is dropped.
+struct RequestGuard(Arc<Pool>);
+
+impl Drop for RequestGuard {
+    fn drop(&mut self) {
+        self.0.serial.requests.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Instances {
+    pub(super) fn new(most: usize) -> Self {
+        Self { idle: Mutex::default(), running: Semaphore::new(most), requests: AtomicUsize::new(0) }
+    }
+}
+
+impl Instance {
+    /// Calls the guest. After an error, the instance must be dropped.
+    async fn handle(&mut self, request: Request<WasiBody>, reply: &SharedReply) -> wasmtime::Result<()> {
+        self.store.data_mut().outgoing.depth =
+            request.extensions().get::<Depth>().copied().unwrap_or_default();
+        let guests = reply.clone();
+        let respond = move |response| {
+            if let Some(reply) = guests.lock().take() {
+                drop(reply.send(response));
+            }
+        };
+        match &self.entry {
+            Entry::Wasi(Proxy::P2(proxy)) => {
+                let mut http = self.store.data_mut().http();
+                let request = http.new_incoming_request(Scheme::Http, request)?;
+                let out =
+                    http.new_response_outparam_from_callback(move |set| respond(set.map_err(Into::into)))?;
+                proxy.wasi_http_incoming_handler().call_handle(&mut self.store, request, out).await?;
+            }
+            Entry::SpinV1(handler) => respond(Ok(handler.call(&mut self.store, request).boxed().await?)),
+            Entry::Wasi(Proxy::P3(_)) => return Err(format_err!("the handler is not for WASI 0.2")),
+        }
+        self.served += 1;
+        if let Some(reply) = reply.lock().take() {
+            self.expires = None;
+            drop(reply.send(Err(format_err!("the handler returned without a response"))));
+        }
+        Ok(())
+    }
+}
+
+impl Pool {
+    /// Runs the guest for a request as far as it gets without waiting, and leaves the rest to a new task. Returns the
+    /// guest's response if `replies` has it by then.
+    pub(super) fn submit_serial(
+        self: &Arc<Self>,
+        job: Job,
+        replies: &mut oneshot::Receiver<Outcome>,
+    ) -> Result<Option<Outcome>, Failure> {
+        let (others, counted) = (self.serial.requests.fetch_add(1, Relaxed), RequestGuard(self.clone()));
+        if others >= self.settings.max_instances + self.settings.max_waiting {
+            return Err(self.busy());
+        }
+        let (deadline, exchange) = (job.deadline, job.exchange.clone());
+        let mut work = CpuMetered::new(counted.serve(job), &self.container.account);
+        let mut resume = || (&mut work).now_or_never().is_some();
+        let (mut has_ended, mut outcome) = (resume(), replies.try_recv().ok().flatten());
+        if !has_ended && let Some(Ok(response)) = &mut outcome {
+            has_ended = read_ahead(response.body_mut(), std::time::Instant::now() + MAX_DELAY, resume);
+        }
+        if has_ended {
+            return Ok(outcome);
+        }
+        let pool = self.clone();
+        sampan_util::spawn(async move {
+            tokio::select! {
+                biased;
+                () = pool.gone.cancelled() => {}
+                // A response's body may take any time.
+                false = sleep_until(deadline).map(|()| exchange.has_response.load(Relaxed)) => {
+                    if exchange.has_instance.load(Relaxed) {
+                        pool.failed(&ExpirationError.into(), []);
+                    }
+                }
+                () = exchange.abandoned() => {}
+                () = work => {}
+            }
+        });
+        Ok(outcome)
+    }
+
+    /// Keeps an instance for further requests, if it is worth its memory.
+    fn return_to_pool(self: &Arc<Self>, instance: Instance) {
+        let is_spent = instance.served >= self.settings.max_reuse || self.container.stop.is_cancelled();
+        if instance.expires.is_none() || is_spent {
+            return;
+        }
+        let Some(counted) = account::Idle::new(&self.container.account) else { return };
+        let mut idle = self.serial.idle.lock();
+        idle.instances.push((instance, counted));
+        if !std::mem::replace(&mut idle.is_swept, true) {
+            sampan_util::spawn(self.clone().sweep());
+        }
+        drop(idle);
+        if !self.component.wait_queue.is_empty() {
+            self.container.account.instances_changed.notify_waiters();
+        }
+    }
+
+    /// Drops idle instances when they expire, their memory is needed or the container ends, until there is none.
+    async fn sweep(self: Arc<Self>) {
+        let mut keeps_some = true;
+        loop {
+            let reclaim = self.container.account.reclaim.notified();
+            let next = {
+                let (mut idle, now) = (self.serial.idle.lock(), Instant::now());
+                idle.instances.retain(|(instance, _)| keeps_some && instance.expires > Some(now));
+                idle.is_swept = !idle.instances.is_empty();
+                idle.instances.iter().filter_map(|(instance, _)| instance.expires).min()
+            };
+            let Some(next) = next else { return };
+            keeps_some = tokio::select! {
+                () = sleep_until(next) => true,
+                () = reclaim => false,
+                () = self.gone.cancelled() => false,
+            };
+        }
+    }
+
+    fn take_idle(&self) -> Option<Instance> {
+        let (instance, _) = self.serial.idle.lock().instances.pop()?;
+        Some(instance)
+    }
+
+    /// An idle instance or a new one, as soon as there is one for this request.
+    async fn next_instance(&self) -> wasmtime::Result<Instance> {
+        let launch = self.component.launch().await?;
+        let attempt = || match self.take_idle() {
+            Some(instance) => Ok(Checkout::Idle(instance)),
+            None => self.component.try_reserve(&launch).map(Checkout::New),
+        };
+        match self.component.wait_queue.until(&self.container.account, attempt).await {
+            Checkout::Idle(instance) => Ok(instance),
+            Checkout::New(account) => {
+                let (store, entry) =
+                    self.instantiate(self.component.program.fastest(), &launch, account).await?;
+                Ok(Instance { store, entry, served: 0, expires: None })
+            }
+        }
+    }
+}
+
+impl RequestGuard {
+    /// Serves the request with an idle instance or a new one.
+    async fn serve(self, job: Job) {
+        let pool = &self.0;
+        // The semaphore is never closed.
+        let _running = pool.serial.running.acquire().await;
+        // A short request never reaches a point at which its guest could be throttled.
+        if let Some(debt) = pool.container.account.cpu.debt() {
+            tokio::time::sleep(debt).await;
+        }
+        let idle = if pool.component.wait_queue.is_empty() { pool.take_idle() } else { None };
+        let mut instance = match idle {
+            Some(instance) => instance,
+            None => match pool.next_instance().boxed().await {
+                Ok(instance) => instance,
+                Err(error) => return pool.failed(&error, [&job.exchange]),
+            },
+        };
+        job.exchange.has_instance.store(true, Relaxed);
+        if !job.is_probe {
+            instance.expires = Some(Instant::now() + pool.settings.idle_timeout);
+        }
+        let reply = Arc::new(Mutex::new(Some(job.reply)));
+        if let Err(error) = instance.handle(job.request, &reply).await {
+            return pool.failed(&error, [&job.exchange]);
+        }
+        pool.return_to_pool(instance);
+    }
+}

@@ -1,0 +1,82 @@
+//! `sampan:lifecycle`: notifies a guest of the request to end its container (WASI has no signals), and lets it
+//! declare whether it is ready and whether it holds updates.
+
+use tokio_util::sync::CancellationToken;
+use wasmtime::Result;
+use wasmtime::component::{Accessor, HasSelf, Resource};
+use wasmtime_wasi::p2::{DynPollable, Pollable, subscribe};
+
+use self::bindings::sampan::lifecycle::{readiness, shutdown, updates};
+use crate::guest::Guest;
+
+/// The types and traits that wasmtime generates.
+#[allow(unreachable_pub, dead_code, reason = "generated code")]
+pub(super) mod bindings {
+    wasmtime::component::bindgen!({
+        path: "../../sdk/wit",
+        interfaces: "
+            import sampan:lifecycle/readiness@0.1.0;
+            import sampan:lifecycle/shutdown@0.1.0;
+            import sampan:lifecycle/updates@0.1.0;
+        ",
+        imports: { default: async | trappable },
+        with: {
+            "wasi:io": wasmtime_wasi::p2::bindings::io,
+        },
+    });
+}
+
+/// The guest's pollable: ready when the container is asked to end.
+struct ShutdownPollable(CancellationToken);
+
+#[async_trait::async_trait]
+impl Pollable for ShutdownPollable {
+    async fn ready(&mut self) {
+        self.0.cancelled().await;
+    }
+}
+
+impl shutdown::Host for Guest {
+    async fn requested(&mut self) -> Result<bool> {
+        Ok(self.container().stop.is_cancelled())
+    }
+
+    async fn grace_left(&mut self) -> Result<Option<u64>> {
+        let left = self.host.as_ref().and_then(|host| host.lifecycle.grace_left());
+        Ok(left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)))
+    }
+
+    async fn subscribe(&mut self) -> Result<Resource<DynPollable>> {
+        let requested = ShutdownPollable(self.container().stop.clone());
+        let resource = self.table().push(requested)?;
+        subscribe(self.table(), resource)
+    }
+}
+
+impl shutdown::HostWithStore<Guest> for HasSelf<Guest> {
+    async fn wait(host: &Accessor<Guest, Self>) -> Result<()> {
+        let stop = host.with(|mut access| access.get().container().stop.clone());
+        stop.cancelled().await;
+        Ok(())
+    }
+}
+
+impl readiness::Host for Guest {
+    async fn set_ready(&mut self, ready: bool) -> Result<()> {
+        let Some(host) = &self.host else {
+            wasmtime::bail!("the container's own program does not import sampan:lifecycle/readiness");
+        };
+        host.lifecycle.declare(ready, self.container());
+        Ok(())
+    }
+}
+
+impl updates::Host for Guest {
+    async fn hold(&mut self, held: bool) -> Result<()> {
+        let Some(host) = &self.host else {
+            wasmtime::bail!("the container's own program does not import sampan:lifecycle/updates");
+        };
+        host.lifecycle.hold_updates(held);
+        Ok(())
+    }
+}

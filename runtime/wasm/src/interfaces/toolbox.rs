@@ -1,0 +1,109 @@
+//! `sampan:toolbox/container` (`modules/toolbox/wit`): what the toolbox's programs would ask a kernel. It shows and
+//! affects only the guest's own container.
+
+use std::io;
+use std::sync::Arc;
+
+use wasmtime::Result;
+
+use self::bindings::sampan::toolbox::container::{self, Facts, Mount, Tls};
+use super::wit_error;
+use crate::container::Container;
+use crate::container::commands::MAIN;
+use crate::fs::{Preopen, Volume};
+use crate::guest::Guest;
+use crate::outgoing::NextRequest;
+use crate::outgoing::tls::Settings;
+
+/// The types and traits that wasmtime generates.
+#[allow(unreachable_pub, dead_code, reason = "generated code")]
+pub(super) mod bindings {
+    wasmtime::component::bindgen!({
+        path: "../../modules/toolbox/wit",
+        interfaces: "import sampan:toolbox/container;",
+        imports: { default: async | trappable },
+    });
+}
+
+/// The user of a container with `runAsNonRoot` and without `runAsUser`.
+const NOBODY: i64 = 65_534;
+
+fn facts(container: &Container) -> io::Result<Facts> {
+    let identity = &container.config.linux;
+    let uptime = container.started_at().and_then(|start| start.elapsed().ok());
+    let main = (MAIN, container.launched()?.command_line());
+    Ok(Facts {
+        user: identity.user.unwrap_or(if identity.not_as_root { NOBODY } else { 0 }),
+        group: identity.group.unwrap_or(0),
+        groups: identity.groups.clone(),
+        addresses: container.net.addresses().iter().map(ToString::to_string).collect(),
+        uptime: uptime.unwrap_or_default().as_secs(),
+        memory_limit: container.account.limit(),
+        memory_used: container.account.used(),
+        programs: [main].into_iter().chain(container.commands.list()).collect(),
+    })
+}
+
+/// `None` if the directory has been removed. Blocking.
+fn mount((directory, volume): (&Preopen, &Arc<Volume>)) -> Option<Mount> {
+    let disk = sampan_util::disk::DiskUsage::of(&directory.host).ok()?;
+    let (size, used) = volume.usage().unwrap_or((disk.capacity, disk.used));
+    Some(Mount {
+        path: directory.guest.clone(),
+        read_only: directory.read_only,
+        in_memory: crate::system::is_in_memory(&directory.host),
+        size,
+        used,
+        available: disk.available.min(size.saturating_sub(used)),
+    })
+}
+
+fn end(container: &Container, number: u32, signal: u8) -> bool {
+    match (number, i32::from(signal)) {
+        (MAIN, libc::SIGKILL) => container.kill.cancel(),
+        (MAIN, libc::SIGTERM) => container.stop.cancel(),
+        // As in Linux, the first process ignores signals that it does not handle.
+        (MAIN, _) => {}
+        _ => return container.commands.end(number, signal),
+    }
+    true
+}
+
+impl container::Host for Guest {
+    async fn own_number(&mut self) -> Result<u32> {
+        Ok(self.launch.number)
+    }
+
+    async fn describe(&mut self) -> Result<Facts> {
+        Ok(facts(self.container())?)
+    }
+
+    async fn mounts(&mut self) -> Result<Vec<Mount>> {
+        let launch = self.container().launched()?.clone();
+        Ok(launch
+            .blocking(|launch| {
+                Ok(launch.files.preopens.iter().zip(launch.volumes.iter()).filter_map(mount).collect())
+            })
+            .await?)
+    }
+
+    async fn end(&mut self, number: u32, signal: u8) -> Result<bool> {
+        Ok(end(self.container(), number, signal))
+    }
+
+    async fn prepare_request(
+        &mut self,
+        host: Option<String>,
+        tls: Option<Tls>,
+    ) -> Result<Result<(), String>> {
+        let tls = tls.map(|Tls { authorities, identity, alpn, insecure }| Settings {
+            authorities,
+            identity,
+            alpn,
+            insecure,
+        });
+        Ok(NextRequest::new(host, tls.as_ref())
+            .map(|next| self.outgoing.next = Some(next))
+            .map_err(wit_error))
+    }
+}

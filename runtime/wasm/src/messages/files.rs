@@ -1,0 +1,39 @@
+//! The names of a session's stored messages in its directory. Blocking.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+const EXTENSION: &str = "message";
+
+/// The number of a stored message. Numbers grow in the order in which messages are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct FileId(pub u64);
+
+/// The stored messages of a directory with their sizes, the oldest first.
+pub(super) fn list(directory: &Path) -> io::Result<Vec<(FileId, u64)>> {
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(Vec::new());
+        }
+        entries => entries?,
+    };
+    let mut found = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name();
+        match name.to_str().and_then(|name| name.rsplit_once('.')) {
+            Some((number, EXTENSION)) => {
+                let size = entry.metadata()?.len();
+                found.extend(number.parse().ok().map(|number| (FileId(number), size)));
+            }
+            Some((_, "new")) => drop(std::fs::remove_file(entry.path())),
+            _ => {}
+        }
+    }
+    found.sort_unstable();
+    Ok(found)
+}
+
+pub(super) fn path(directory: &Path, id: FileId) -> PathBuf {
+    directory.join(format!("{:012}.{EXTENSION}", id.0))
+}
