@@ -2,7 +2,8 @@
 """Checks the order of crates and layers that ARCHITECTURE.md states; takes a second, without a build.
 
 - The table of crates has every crate of the workspace, and a crate depends only on crates above it.
-- A layer imports only layers above it in the table of layers, and two layers of one row do not import each other.
+- A layer imports only layers above it in its table of layers, and two layers of one row do not import each other.
+- Each module at the top of a crate of `FULLY_LAYERED` is a layer.
 - In the crates of the layers and in those of `ACYCLIC`, no modules with the same parent import each other in a cycle.
   Unit tests do not count.
 """
@@ -19,8 +20,12 @@ ROOT = Path(__file__).resolve().parents[2]
 COMMENT_OR_LITERAL = re.compile(r"""//[^\n]*|r#".*?"#|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'""", re.DOTALL)
 USE = re.compile(r"\buse ([^;]+);")
 PATH = re.compile(r"(?<![\w:])\w+(?:::\w+)+")
-# The crates outside the table of layers whose modules form no cycle.
+# The crates outside the tables of layers whose modules form no cycle.
 ACYCLIC = ["runtime/agent"]
+# The headings of the tables of layers.
+LAYER_TABLES = ["### The layers of the WebAssembly host", "### The layers of the command"]
+# The crates in which a new module must be given its place in a table, or it could import anything.
+FULLY_LAYERED = ["runtime/wasm"]
 
 # The path of a module or an item within its crate.
 RustPath = tuple[str, ...]
@@ -65,7 +70,7 @@ def imports(crate: Path) -> set[tuple[RustPath, RustPath]]:
     for file in (crate / "src").rglob("*.rs"):
         parts = file.relative_to(crate / "src").with_suffix("").parts
         text = file.read_text().split("#[cfg(test)]\nmod tests {")[0]
-        if parts != ("main",):
+        if parts != ("main",) and "tests" not in parts:
             code[parts[:-1] if parts[-1] in ("lib", "mod") else parts] = COMMENT_OR_LITERAL.sub("", text)
     declared = {module: [path for tree in USE.findall(text) for path in expand(tree)] for module, text in code.items()}
 
@@ -121,13 +126,18 @@ def check_layers(rows: list[list[str]], order: list[str]) -> Iterator[str]:
     if list(ranks) != [crate for crate in order if crate in ranks]:
         yield "the table of layers and the table of crates differ in their order"
     for crate, modules in ranks.items():
+        if crate in FULLY_LAYERED:
+            for path in sorted((ROOT / crate / "src").iterdir()):
+                if path.stem != "lib" and (path.stem,) not in modules:
+                    yield f"{path.relative_to(ROOT)} is missing in the table of layers"
         yield from check_modules(crate, modules)
 
 
 def main() -> int:
     page = (ROOT / "ARCHITECTURE.md").read_text()
     order = [path for row in table(page, "## The crates") for path in row]
-    problems = [*check_crates(order), *check_layers(table(page, "### The layers of the command"), order)]
+    problems = list(check_crates(order))
+    problems += [problem for heading in LAYER_TABLES for problem in check_layers(table(page, heading), order)]
     problems += [problem for crate in ACYCLIC for problem in check_modules(crate, {})]
     for problem in problems:
         print(f"ARCHITECTURE.md: {problem}", file=sys.stderr)
