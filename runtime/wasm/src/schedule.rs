@@ -56,8 +56,7 @@ pub(crate) async fn run(callee: Arc<Callee>, schedule: SecondsSchedule) {
 }
 
 fn step(schedule: &SecondsSchedule, due: Option<Timestamp>, now: Timestamp) -> Step {
-    // After the clock was set back, the schedule's next time comes before the one that was due.
-    let due = due.into_iter().chain(schedule.next(now)).min().unwrap_or(Timestamp::MAX);
+    let due = schedule.due(due, now).unwrap_or(Timestamp::MAX);
     if due <= now {
         Step::Call
     } else {

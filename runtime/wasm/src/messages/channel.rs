@@ -6,23 +6,24 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use sampan_mqtt_wire::{Capabilities, Packet, Qos, Version, kind, malformed, reason};
+use sampan_mqtt_delivery::inbox::Key;
+use sampan_mqtt_delivery::subscriptions::{Response, Resubscribe, Step, Subscriptions, Wish};
+use sampan_mqtt_wire::{Packet, Qos, Version, kind, malformed, reason};
 use sampan_util::backoff::Backoff;
 
 use super::identity::Naming;
-use super::inbox::Key;
+
 use super::sessions::Claim;
 use super::shared::{Shared, blocking};
 use super::spool::Draft;
-use super::subscriptions::{Request, Subscriptions};
-use crate::mqtt::{Error, Event, FAILED, Link, ReadMode, Session};
+
+use crate::mqtt::{Error, Event, FAILED, FIRST_PUBLISH_ID, Link, ReadMode, Session};
 
 /// The shortest and the longest pause before another connection.
 pub(super) const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 /// After a connection that lasted so long, the pauses begin anew.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
-/// The pause before a refused subscription is requested again.
-const RESUBSCRIBE_AFTER: Duration = Duration::from_secs(60);
+
 /// A session without subscriptions counts as empty when the broker has sent nothing for so long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
@@ -49,12 +50,11 @@ pub(super) struct Channel {
     pub subscriptions: Subscriptions,
     /// The message that is written to the disk while it arrives.
     pub draft: Option<(Key, Draft)>,
-    /// Set when a message was neither taken nor acknowledged. Later ones must not overtake its acknowledgement, so they
-    /// are skipped too, and a new connection brings them all again, not before this time.
-    pub redeliver_at: Option<Instant>,
+
     connection: Connection,
     backoff: Backoff,
-    resubscribe_at: Option<Instant>,
+    /// The times of the subscriptions count from here.
+    started: Instant,
     /// When the session was last known to have messages, and the PINGREQ that was sent after the quiet period.
     active_at: Instant,
     last_ping: Option<u64>,
@@ -67,14 +67,22 @@ impl Channel {
     pub(super) fn new(shared: Arc<Shared>, claim: Arc<Claim>, wanted: &[String]) -> Self {
         let (client_id, known) =
             claim.record().map(|record| (record.client_id, record.filters)).unwrap_or_default();
+        // Requesting the other filters again would bring their retained messages again.
+        let mut subscriptions = Subscriptions::new(Resubscribe::Shared, 1..=FIRST_PUBLISH_ID - 1);
+        for filter in &known {
+            subscriptions.set(filter, Wish::Retire);
+        }
+        for filter in wanted {
+            subscriptions.set(filter, Wish::Subscribe(shared.settings.qos));
+        }
         Self {
             session: shared.settings.session(&client_id),
-            subscriptions: Subscriptions::new(wanted, &known),
+            subscriptions,
             draft: None,
-            redeliver_at: None,
+
             connection: Connection::Waiting(Instant::now(), Duration::ZERO),
             backoff: Backoff::new(PAUSES.0, PAUSES.1),
-            resubscribe_at: None,
+            started: Instant::now(),
             active_at: Instant::now(),
             last_ping: None,
             reported: Vec::new(),
@@ -140,7 +148,7 @@ impl Channel {
     }
 
     fn take_link(&mut self) -> Option<Box<Link>> {
-        (self.draft, self.redeliver_at) = (None, None);
+        self.draft = None;
         let waiting = Connection::Waiting(Instant::now(), self.backoff.next_delay());
         match std::mem::replace(&mut self.connection, waiting) {
             Connection::Open(link, _) => Some(link),
@@ -157,11 +165,7 @@ impl Channel {
                  limit, or accept it with SAMPAN_MQTT_SESSION_EXPIRY={granted}"
             ));
         }
-        if link.is_resumed {
-            self.subscriptions.resumed();
-        } else {
-            self.subscriptions.reset();
-        }
+        self.subscriptions.connected(link.is_resumed);
         self.connection = Connection::Open(link, Instant::now());
         self.touch();
     }
@@ -181,8 +185,8 @@ impl Channel {
         self.take_link();
     }
 
-    /// Takes and reports the end of the connection.
-    pub(super) fn lost(&mut self, error: &io::Error) {
+    /// Takes and reports the end of the connection, at which a message to the topic `published` was in flight.
+    pub(super) fn lost(&mut self, error: &io::Error, published: Option<&str>) {
         let status = &self.shared.callee.status;
         let message =
             format!("the connection to the MQTT broker {} ended: {error}", self.shared.settings.broker);
@@ -191,6 +195,12 @@ impl Channel {
             status.log(&message);
         } else if error.kind() == io::ErrorKind::TimedOut {
             status.report("BrokerUnreachable", &format!("{message}; check the broker and the network"));
+        } else if let Some(topic) = published {
+            let cure = format!(
+                "if this repeats, the broker does not allow a message to {topic:?}, or another client has the ID {:?}",
+                self.session.client_id
+            );
+            status.report("BrokerDisconnected", &format!("{message}; {cure}"));
         } else {
             let cure = format!(
                 "if this repeats, another client has the ID {:?}: give replicas a SAMPAN_MQTT_GROUP, or each its own \
@@ -204,7 +214,8 @@ impl Channel {
 
     /// Records that the session has delivered a message, or may deliver more after an acknowledgement.
     pub(super) fn touch(&mut self) {
-        (self.active_at, self.last_ping) = (Instant::now(), None);
+        self.active_at = Instant::now();
+        self.last_ping = None;
     }
 
     /// Acknowledges a message.
@@ -218,26 +229,20 @@ impl Channel {
     /// Sends the requests for subscriptions that are due.
     pub(super) fn request_filters(&mut self, now: Instant) {
         let Connection::Open(link, _) = &mut self.connection else { return };
-        if self.resubscribe_at.take_if(|at| *at <= now).is_some() {
-            self.subscriptions.retry();
-        }
-        while let Some((id, request)) = self.subscriptions.next_request() {
-            let (filter, qos) = match &request {
-                Request::Subscribe(filter) => (filter, Some(self.shared.settings.qos)),
-                Request::Unsubscribe(filter) => (filter, None),
-            };
-            // The broker would close the connection.
-            match (lacking(&link.capabilities, filter), Packet::subscription(link.version, filter, qos, id)) {
-                (None, Ok(packet)) => link.send(&packet),
-                (Some(what), _) if qos.is_some() => {
-                    self.subscriptions.refused(id);
+        let now = now.saturating_duration_since(self.started);
+        while let Some(step) = self.subscriptions.next_step(&link.capabilities, now) {
+            match step {
+                Step::Send(id, filter, qos) => match Packet::subscription(link.version, &filter, qos, id) {
+                    Ok(packet) => link.send(&packet),
+                    // Only a damaged record has an invalid filter, which no session can have.
+                    Err(_) => _ = self.subscriptions.respond(id, 0, now),
+                },
+                Step::Unsupported(filter, feature) => {
                     let broker = &self.shared.settings.broker;
-                    self.shared.report(
-                        "BrokerRefused",
-                        &format!("the MQTT broker {broker} has no {what}, which {filter:?} needs"),
-                    );
+                    let message =
+                        format!("the MQTT broker {broker} has no {feature}, which {filter:?} needs");
+                    self.shared.report("BrokerRefused", &message);
                 }
-                _ => self.subscriptions.confirmed(id),
             }
         }
     }
@@ -247,23 +252,25 @@ impl Channel {
         self.touch();
         match packet_kind {
             kind::PUBREL => self.link().into_iter().for_each(|link| link.acknowledge(kind::PUBCOMP, id)),
-            kind::SUBACK if code >= FAILED => {
-                let Some(filter) = self.subscriptions.refused(id) else { return Ok(()) };
-                let message = format!(
-                    "the MQTT broker {} refuses the subscription to {filter:?}: {}; check the broker's access rules",
-                    self.shared.settings.broker,
-                    reason(code)
-                );
-                self.shared.report("BrokerRefused", &message);
-                self.resubscribe_at = Some(Instant::now() + RESUBSCRIBE_AFTER);
-            }
             kind::SUBACK | kind::UNSUBACK => {
-                self.subscriptions.confirmed(id);
-                if code >= FAILED {
-                    self.report_limit(format!("refuses to end a subscription: {}", reason(code)));
-                } else if packet_kind == kind::SUBACK && code < self.shared.settings.qos as u8 {
-                    let cure = "accept that with SAMPAN_MQTT_QOS=0";
-                    self.report_limit(format!("grants only QoS 0, so messages can be lost; {cure}"));
+                match self.subscriptions.respond(id, code, self.started.elapsed()) {
+                    Some(Response::Refused { filter, .. }) => {
+                        let message = format!(
+                            "the MQTT broker {} refuses the subscription to {filter:?}: {}; check the broker's access rules",
+                            self.shared.settings.broker,
+                            reason(code)
+                        );
+                        self.shared.report("BrokerRefused", &message);
+                    }
+                    Some(Response::Ended) if code >= FAILED => {
+                        self.report_limit(format!("refuses to end a subscription: {}", reason(code)));
+                    }
+                    // The reason code of a grant is its quality of service.
+                    Some(Response::Granted(_)) if code < self.shared.settings.qos as u8 => {
+                        let cure = "accept that with SAMPAN_MQTT_QOS=0";
+                        self.report_limit(format!("grants only QoS 0, so messages can be lost; {cure}"));
+                    }
+                    Some(Response::Ended | Response::Granted(_)) | None => {}
                 }
             }
             _ => return Err(malformed()),
@@ -274,9 +281,7 @@ impl Channel {
     /// Whether a session that is being left has no filters and no messages any more. It owes no acknowledgement.
     pub(super) fn is_drained(&mut self, now: Instant) -> bool {
         let Connection::Open(link, _) = &mut self.connection else { return false };
-        let is_quiet = self.subscriptions.is_settled()
-            && self.redeliver_at.is_none()
-            && self.active_at + QUIET_PERIOD <= now;
+        let is_quiet = self.subscriptions.is_settled() && self.active_at + QUIET_PERIOD <= now;
         if !is_quiet {
             return false;
         }
@@ -287,7 +292,8 @@ impl Channel {
     /// When something is due without an event; `is_leaving`: [`Self::is_drained`] is awaited.
     pub(super) fn next_time(&self, now: Instant, is_leaving: bool) -> Option<Instant> {
         let quiet = is_leaving.then_some(self.active_at + QUIET_PERIOD);
-        [quiet, self.resubscribe_at, self.redeliver_at].into_iter().flatten().filter(|at| *at > now).min()
+        let resubscribe = self.subscriptions.next_time().map(|time| self.started + time);
+        [quiet, resubscribe].into_iter().flatten().filter(|at| *at > now).min()
     }
 
     /// Ends the connection, and keeps the session: for so many seconds, or as before.
@@ -312,14 +318,5 @@ impl Channel {
         }
         // A record that stays is only adopted once more.
         drop(blocking(move || self.claim.end()).await);
-    }
-}
-
-/// What a filter needs and the broker has not.
-fn lacking(capabilities: &Capabilities, filter: &str) -> Option<&'static str> {
-    if !capabilities.shared_subscriptions && filter.starts_with("$share/") {
-        Some("shared subscriptions")
-    } else {
-        (!capabilities.wildcards && filter.contains(['+', '#'])).then_some("wildcards")
     }
 }

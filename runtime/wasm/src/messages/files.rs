@@ -1,13 +1,11 @@
-//! The names of a session's stored messages in its directory. Blocking.
+//! The names of a session's stored messages in its directory: numbers that grow in the order of storing. Blocking.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-const EXTENSION: &str = "message";
+use sampan_mqtt_delivery::inbox::FileId;
 
-/// The number of a stored message. Numbers grow in the order in which messages are stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct FileId(pub u64);
+const EXTENSION: &str = "message";
 
 /// The stored messages of a directory with their sizes, the oldest first.
 pub(super) fn list(directory: &Path) -> io::Result<Vec<(FileId, u64)>> {

@@ -1,6 +1,7 @@
 //! Which session at the broker is a subscriber's, and what becomes of it when its pod ends. Pure.
 
 use sampan_cri::{Owner, PodRef, Succession};
+use sampan_mqtt_delivery::subscriptions::is_shared;
 use serde::{Deserialize, Serialize};
 
 /// The seconds for which a broker keeps a session without a connection.
@@ -151,11 +152,6 @@ impl Identity {
     pub(super) fn final_expiry(&self) -> Option<u32> {
         (self.workload == Workload::Job && self.is_per_pod()).then_some(ENDED_JOB_EXPIRY)
     }
-}
-
-/// Whether a filter is a shared subscription.
-pub(super) fn is_shared(filter: &str) -> bool {
-    filter.starts_with("$share/") || filter.starts_with("$queue/")
 }
 
 /// The middle part of the client ID that version 0.4 gave a pod: it took two generated suffixes for a Deployment's.

@@ -1,18 +1,18 @@
 //! Calls a component for each MQTT message of its topics, each time in a new instance.
 //!
 //! - [`settings`] and [`identity`] name a session at a broker, and [`tenure`] claims it among the node's [`sessions`];
-//! - [`subscriber`] serves it on a [`channel`], and carries out what its [`inbox`] decides, with a [`spool`] on the disk.
+//! - [`subscriber`] serves it on a [`channel`], and carries out what its `Inbox` decides, with a [`spool`] on the disk.
 
 mod channel;
 mod files;
 mod identity;
-mod inbox;
+
 mod sessions;
 mod settings;
 mod shared;
 mod spool;
 mod subscriber;
-mod subscriptions;
+
 mod tenure;
 
 pub(crate) use self::identity::Client;

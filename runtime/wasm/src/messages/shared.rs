@@ -3,10 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use sampan_mqtt_delivery::inbox::{Body, Disposition, FileId, Summary};
 use sampan_mqtt_wire::Message;
 
-use super::files::FileId;
-use super::inbox::{Body, Disposition, Summary};
 use super::sessions::{Claim, Sessions};
 use super::settings::Settings;
 use super::spool::{Found, Spool};
@@ -142,7 +141,7 @@ impl Shared {
             Ok(message) => message,
             Err(outcome) => return outcome,
         };
-        let prefix = self.settings.dead_letter_topic.as_deref().unwrap_or_default();
+        let prefix = self.settings.inbox.dead_letter_topic.as_deref().unwrap_or_default();
         let topic = format!("{prefix}/{}", message.topic);
         let letter = Message::new(topic.clone(), Arc::unwrap_or_clone(message).payload);
         let publisher = Publisher::of(self.publishers(), self.settings.broker.clone());

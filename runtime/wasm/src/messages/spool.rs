@@ -8,12 +8,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use sampan_mqtt_delivery::inbox::{FileId, Key, Summary};
 use sampan_mqtt_wire::{MAX_PACKET_BYTES, Message, Packet, Properties, Version};
 use sampan_util::file::{self, AtomicFile, Durability, Mode};
 use sampan_util::{bounded, kept};
 
-use super::files::{FileId, list, path};
-use super::inbox::{Key, Summary};
+use super::files::{list, path};
 use super::sessions::{Claim, Usage};
 
 /// The format of a message that was in memory. One that was too large for it is its packet, after the number of its

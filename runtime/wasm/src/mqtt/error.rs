@@ -104,6 +104,8 @@ pub(crate) enum Refusal {
     Replies { code: u8 },
     #[error("the MQTT broker refuses the message: {}", reason(*code))]
     Message { code: u8 },
+    #[error("{0}, so it is not sent; check the broker's access rules")]
+    Barred(Arc<io::Error>),
 }
 
 impl Error {

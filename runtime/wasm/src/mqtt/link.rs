@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use sampan_http::BoxedStream;
+use sampan_mqtt_delivery::sender::Ending;
 use sampan_mqtt_wire::{Capabilities, Connect, Limits, Packet, Version, kind, malformed};
 use sampan_resources::Lease;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
@@ -94,6 +95,25 @@ struct Wire {
     /// Ready when a network policy no longer allows the connection.
     forbidden: BoxFuture<'static, ()>,
     _descriptor: Lease,
+}
+
+/// The broker has sent a DISCONNECT.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}")]
+struct Dismissal {
+    code: u8,
+    cause: io::Error,
+}
+
+/// How a connection has ended, by the error of [`Link::next`].
+pub(super) fn ending(error: &io::Error) -> Ending {
+    if let Some(Dismissal { code, .. }) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        return Ending::Dismissed(*code);
+    }
+    match error.kind() {
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => Ending::Closed,
+        _ => Ending::Other,
+    }
 }
 
 impl Link {
@@ -327,7 +347,10 @@ impl Wire {
                 self.pongs += 1;
                 Ok(Some(Event::Pong))
             }
-            kind::DISCONNECT => Err(packet.disconnection().1),
+            kind::DISCONNECT => {
+                let (code, cause) = packet.disconnection();
+                Err(io::Error::other(Dismissal { code, cause }))
+            }
             _ => Ok(Some(Event::Packet(packet))),
         }
     }

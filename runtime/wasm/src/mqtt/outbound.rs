@@ -1,29 +1,23 @@
-//! The messages and requests that a connection has yet to deliver, across reconnections. Its owner does the I/O.
-//!
-//! Some brokers drop a message above their rate limit without a word, and MQTT allows a retransmission only on a new
-//! connection. So a missing acknowledgement ends the connection, and the next one sends the message again.
+//! The messages and requests that a connection has yet to deliver, across reconnections. Its owner does the I/O,
+//! and a [`Sender`] decides what is sent again or fails.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use sampan_mqtt_delivery::sender::{Admission, Cause, Outline, Overdue, Policy, Rejection, Response, Sender};
 use sampan_mqtt_wire::{DUPLICATE, Message, Packet, Qos, Version, kind, malformed};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{mpsc, oneshot};
 
 use super::error::{ConnectionError, Refusal, Unsupported};
-use super::{Error, FAILED, Link};
+use super::{Error, FAILED, Link, link};
 
 /// The packet identifiers below this one are left to the connection's owner.
 pub(crate) const FIRST_PUBLISH_ID: u16 = 0x4000;
 /// The most messages without an acknowledgement; many brokers of MQTT 3.1.1 allow no more.
 const WINDOW: u16 = 10;
-/// How long the broker may take to acknowledge a message, beside the time that a slow link needs for the bytes.
-const ACK_TIMEOUT: Duration = Duration::from_secs(10);
-const SLOW_LINK_BYTES_PER_SECOND: usize = 2 << 10;
-/// On how many connections a message is sent.
-const MAX_SENDS: u8 = 3;
 
 /// Receives the reply to a request.
 pub(super) type ReplySender = mpsc::Sender<Result<Message, Error>>;
@@ -39,23 +33,41 @@ pub(crate) struct Command {
     pub(super) done: ResultSender,
 }
 
-/// A message whose acknowledgement is missing.
+/// A message that the broker does not have for sure.
 struct Flight {
+    outline: Outline,
+    /// 0 if it needs no acknowledgement.
     id: u16,
     message: Message,
-    /// Whether the broker has sent PUBREC.
-    is_received: bool,
-    sends: u8,
-    deadline: Instant,
+    stage: Stage,
     done: Option<ResultSender>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The session has not seen it.
+    New,
+    Sent,
+    /// It must be sent again.
+    Lost,
+    /// The broker has sent PUBREC.
+    Received,
+    /// The same, and a later connection has repeated the PUBREL.
+    Repeated,
 }
 
 /// See the module's description.
 pub(crate) struct Outbound {
     /// The command that waits for the connection or for a place in the window.
     next: Option<Command>,
+    sender: Sender,
+    /// The times of the sender count from here.
+    started: Instant,
+    /// The PINGREQ for which the sender has asked.
+    ping: Option<u64>,
+    last_key: u64,
     last_id: u16,
-    /// In the order in which they were sent.
+    /// In the order of their calls.
     in_flight: VecDeque<Flight>,
     /// The messages that need no acknowledgement and have not left yet.
     unsent: Vec<ResultSender>,
@@ -72,6 +84,31 @@ impl Flight {
         self.done.as_ref().is_some_and(|done| !done.is_closed())
     }
 
+    fn packet(&self, link: &Link) -> Result<Packet, Error> {
+        let mut packet = Packet::publish(link.version, &self.message, self.id)
+            .map_err(|error| Error::InvalidTopic(Arc::new(error)))?;
+        if packet.size() > link.limits.packet_bytes as usize {
+            return Err(Error::TooLarge(link.limits.packet_bytes as usize));
+        }
+        if self.stage == Stage::Lost {
+            packet.flags |= DUPLICATE;
+        }
+        Ok(packet)
+    }
+
+    fn error_for(&self, rejection: Rejection) -> Error {
+        if let Cause::Invalid(code) | Cause::Refused(code) = rejection.cause {
+            return Refusal::Message { code }.into();
+        }
+        let why = format!("a message to {:?}: {}", self.message.topic, rejection.why);
+        let cause = Arc::new(io::Error::other(why));
+        if rejection.cause == Cause::Barred {
+            Refusal::Barred(cause).into()
+        } else {
+            ConnectionError::Lost(cause).into()
+        }
+    }
+
     fn finish(&mut self, result: Result<(), Error>) {
         // This fails if the caller has gone.
         drop(self.done.take().map(|done| done.send(result)));
@@ -86,6 +123,10 @@ impl Outbound {
         let name = sampan_util::hex::encode(Sha256::digest(client_id).get(..8).unwrap_or_default());
         Self {
             next: None,
+            sender: Sender::new(Policy::HANDLER),
+            started: Instant::now(),
+            ping: None,
+            last_key: 0,
             last_id: FIRST_PUBLISH_ID + u16::try_from(random % 0x8000).unwrap_or_default(),
             in_flight: VecDeque::new(),
             unsent: Vec::new(),
@@ -114,35 +155,54 @@ impl Outbound {
             || self.waiting.values().any(|reply| !reply.is_closed())
     }
 
-    /// When an acknowledgement is overdue.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.in_flight.iter().map(|flight| flight.deadline).min()
+    /// When [`Self::advance`] has something to do without an event.
+    pub(crate) fn next_time(&self) -> Option<Instant> {
+        self.sender.next_time().map(|time| self.started + time)
     }
 
-    /// Sends again what the previous connection has not delivered.
+    /// The broker has sent something.
+    pub(crate) fn heard(&mut self) {
+        self.sender.heard(self.started.elapsed());
+    }
+
+    /// Takes a new connection, on which [`Self::advance`] sends again what the previous one has not delivered.
     pub(crate) fn connected(&mut self, link: &mut Link, now: Instant) {
         self.has_subscribed = false;
         if !self.waiting.is_empty() {
             self.subscribe(link);
         }
         for mut flight in std::mem::take(&mut self.in_flight) {
-            if flight.is_received && !link.is_resumed {
+            let is_received = matches!(flight.stage, Stage::Received | Stage::Repeated);
+            if is_received && !link.is_resumed {
                 flight.finish(Ok(()));
             }
-            // A session keeps an identifier of QoS 2 until it is released.
-            let needs_release = flight.is_received && link.is_resumed && flight.sends < MAX_SENDS;
+            // A session keeps an identifier of QoS 2 until it is released, so that is tried even if nobody waits.
+            let needs_release = flight.stage == Stage::Received && link.is_resumed;
             if !flight.is_wanted() && !needs_release {
+                self.sender.withdraw(flight.outline.key);
                 continue;
             }
-            if flight.is_received {
+            if is_received {
                 link.acknowledge(kind::PUBREL, flight.id);
-            } else if let Ok(mut packet) = Packet::publish(link.version, &flight.message, flight.id) {
-                packet.flags |= if link.is_resumed { DUPLICATE } else { 0 };
-                link.send(&packet);
+                self.sender.sent_release(flight.outline.key, flight.id, self.since_start(now));
+                flight.stage = Stage::Repeated;
+            } else if !link.is_resumed {
+                flight.stage = Stage::New;
+            } else if flight.stage == Stage::Sent {
+                flight.stage = Stage::Lost;
             }
-            (flight.sends, flight.deadline) = (flight.sends + 1, self.deadline_for(&flight.message, now));
             self.in_flight.push_back(flight);
         }
+    }
+
+    fn since_start(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.started)
+    }
+
+    /// The topic of the oldest message that the broker has not acknowledged.
+    pub(crate) fn unacknowledged_topic(&self) -> Option<&str> {
+        let flight = self.in_flight.iter().find(|flight| flight.stage == Stage::Sent)?;
+        Some(&flight.message.topic)
     }
 
     /// The connection has ended; fails what the next one cannot make up for.
@@ -150,9 +210,8 @@ impl Outbound {
         let error =
             Error::from(ConnectionError::Lost(Arc::new(io::Error::new(cause.kind(), cause.to_string()))));
         self.unsent.drain(..).for_each(|done| drop(done.send(Err(error.clone()))));
-        for flight in self.in_flight.iter_mut().filter(|flight| flight.sends >= MAX_SENDS) {
-            flight.finish(Err(error.clone()));
-        }
+        self.sender.disconnected(link::ending(cause), self.started.elapsed());
+        self.ping = None;
         let is_resent = |topic: &String| {
             let mut wanted = self.in_flight.iter().filter(|flight| flight.is_wanted());
             wanted.any(|flight| flight.message.properties.response_topic.as_ref() == Some(topic))
@@ -175,53 +234,95 @@ impl Outbound {
             .for_each(|reply| drop(reply.try_send(Err(error.clone()))));
     }
 
-    /// Queues the next command if the link has room for it.
+    /// Queues the messages that the sender admits, as far as the link has room for them.
     ///
     /// # Errors
     /// When an acknowledgement is overdue: the owner ends the connection.
     pub(crate) fn advance(&mut self, link: &mut Link, now: Instant) -> io::Result<()> {
-        if self.deadline().is_some_and(|deadline| deadline <= now) {
-            let why = "the broker does not acknowledge a published message, as happens above a rate limit or behind a large backlog";
-            return Err(io::Error::new(ErrorKind::TimedOut, why));
+        let now = self.since_start(now);
+        if self.ping.take_if(|ping| link.has_answered(*ping)).is_some() {
+            self.sender.ponged(now);
         }
-        let has_room =
-            self.in_flight.len() < usize::from(link.limits.in_flight.min(WINDOW)) && !link.is_congested();
-        let next = self.next.take_if(|_| has_room).filter(|command| !command.done.is_closed());
-        let Some(Command { message, reply, done }) = next else { return Ok(()) };
-        match message.map(|message| self.send(link, message, reply)) {
-            None => drop(done.send(Ok(()))),
-            Some(Ok((0, _))) => self.unsent.push(done),
-            Some(Ok((id, message))) => {
-                let (deadline, done) = (self.deadline_for(&message, now), Some(done));
-                self.in_flight.push_back(Flight {
-                    id,
-                    message,
-                    is_received: false,
-                    sends: 1,
-                    deadline,
-                    done,
-                });
+        match self.sender.check(now) {
+            None => {}
+            Some(Overdue::Ping) => {
+                self.ping = Some(link.ping());
+                self.sender.pinged(now);
             }
-            Some(Err(error)) => drop(done.send(Err(error))),
+            // MQTT 5 allows a retransmission only on a new connection.
+            Some(Overdue::Dropped | Overdue::Silent) => {
+                let why =
+                    "the broker does not acknowledge a published message, as happens above a rate limit";
+                return Err(io::Error::new(ErrorKind::TimedOut, why));
+            }
+        }
+        while self.sender.in_flight() < usize::from(link.limits.in_flight.min(WINDOW)) && !link.is_congested()
+        {
+            let queued =
+                self.in_flight.iter().position(|flight| matches!(flight.stage, Stage::New | Stage::Lost));
+            match queued {
+                Some(index) if self.offer(index, link, now) => {}
+                Some(_) => break,
+                None => {
+                    let Some(command) = self.next.take() else { break };
+                    self.take_command(link, command);
+                }
+            }
         }
         Ok(())
     }
 
-    fn deadline_for(&self, message: &Message, now: Instant) -> Instant {
-        let all = self.in_flight.iter().map(|flight| &flight.message).chain([message]);
-        let bytes: usize = all.map(|message| message.payload.len()).sum();
-        now + ACK_TIMEOUT + Duration::from_secs((bytes / SLOW_LINK_BYTES_PER_SECOND) as u64)
+    fn take_command(&mut self, link: &mut Link, Command { message, reply, done }: Command) {
+        let Some(message) = message else { return drop(done.send(Ok(()))) };
+        match self.prepare(link, message, reply) {
+            Ok(message) => {
+                self.last_key += 1;
+                let outline = Outline::new(self.last_key, &message.topic, &message.payload, message.qos);
+                let id = if message.qos == Qos::AtMostOnce { 0 } else { self.next_id() };
+                self.in_flight.push_back(Flight {
+                    outline,
+                    id,
+                    message,
+                    stage: Stage::New,
+                    done: Some(done),
+                });
+            }
+            Err(error) => drop(done.send(Err(error))),
+        }
     }
 
-    /// Queues a message; returns it with its identifier, which is 0 if it will not be acknowledged.
-    fn send(
+    /// Sends a message or fails its call, as the sender decides. Returns false if it must wait.
+    fn offer(&mut self, index: usize, link: &mut Link, now: Duration) -> bool {
+        let Some(flight) = self.in_flight.get_mut(index) else { return false };
+        let sent = match self.sender.admit(&flight.outline, now) {
+            _ if !flight.is_wanted() => Err(Error::NoReply),
+            Admission::Wait => return false,
+            Admission::Rejected(rejection) => Err(flight.error_for(rejection)),
+            // A sender whose rejections are reported uses no probes.
+            _ => flight.packet(link).map(|packet| link.send(&packet)),
+        };
+        match sent {
+            Ok(()) if flight.id != 0 => {
+                flight.stage = Stage::Sent;
+                self.sender.sent(flight.outline, flight.id, now);
+                return true;
+            }
+            Ok(()) => self.unsent.extend(flight.done.take()),
+            Err(error) => flight.finish(Err(error)),
+        }
+        self.sender.withdraw(flight.outline.key);
+        self.in_flight.remove(index);
+        true
+    }
+
+    /// Fits a message to the broker, and gives a request its response topic.
+    fn prepare(
         &mut self,
         link: &mut Link,
         mut message: Message,
         reply: Option<ReplySender>,
-    ) -> Result<(u16, Message), Error> {
-        let (version, limits) = (link.version, link.limits);
-        if version == Version::V311 && (reply.is_some() || message.properties.response_topic.is_some()) {
+    ) -> Result<Message, Error> {
+        if link.version == Version::V311 && (reply.is_some() || message.properties.response_topic.is_some()) {
             return Err(Unsupported::RequestNeedsV5.into());
         }
         if let Some(reply) = reply {
@@ -232,15 +333,8 @@ impl Outbound {
             self.waiting.retain(|_, reply| !reply.is_closed());
             self.waiting.insert(topic, reply);
         }
-        message.qos = message.qos.min(limits.qos);
-        let id = if message.qos == Qos::AtMostOnce { 0 } else { self.next_id() };
-        let packet =
-            Packet::publish(version, &message, id).map_err(|error| Error::InvalidTopic(Arc::new(error)))?;
-        if packet.size() > limits.packet_bytes as usize {
-            return Err(Error::TooLarge(limits.packet_bytes as usize));
-        }
-        link.send(&packet);
-        Ok((id, message))
+        message.qos = message.qos.min(link.limits.qos);
+        Ok(message)
     }
 
     /// Subscribes to the replies, once on each connection.
@@ -287,27 +381,33 @@ impl Outbound {
     /// When the packet is no such response.
     pub(crate) fn acknowledged(&mut self, link: &mut Link, packet: &Packet) -> io::Result<()> {
         let (id, code) = packet.acknowledgement(link.version).ok_or_else(malformed)?;
-        let index = self.in_flight.iter().position(|flight| flight.id == id);
-        let result = match (packet.kind, code < FAILED) {
-            (kind::SUBACK, true) => return Ok(()),
-            (kind::SUBACK, false) => {
+        if packet.kind == kind::SUBACK {
+            if code >= FAILED {
                 self.has_subscribed = false;
                 self.fail_requests(&Refusal::Replies { code }.into());
-                return Ok(());
             }
-            (kind::PUBREC, true) => {
-                if let Some(flight) = index.and_then(|index| self.in_flight.get_mut(index)) {
-                    flight.is_received = true;
-                }
-                link.acknowledge(kind::PUBREL, id);
-                return Ok(());
-            }
-            (kind::PUBACK, true) | (kind::PUBCOMP, _) => Ok(()),
-            (kind::PUBACK | kind::PUBREC, false) => Err(Refusal::Message { code }.into()),
-            _ => return Err(malformed()),
+            return Ok(());
+        }
+        if !matches!(packet.kind, kind::PUBACK | kind::PUBREC | kind::PUBCOMP) {
+            return Err(malformed());
+        }
+        // Even an identifier that no message has is released, or the session would keep it.
+        if packet.kind == kind::PUBREC && code < FAILED {
+            link.acknowledge(kind::PUBREL, id);
+        }
+        let response = self.sender.respond(packet.kind, (id, code), None, self.started.elapsed());
+        let Some((index, flight)) = self.in_flight.iter_mut().enumerate().find(|(_, flight)| flight.id == id)
+        else {
+            return Ok(());
         };
-        if let Some(mut flight) = index.and_then(|index| self.in_flight.remove(index)) {
-            flight.finish(result);
+        match response {
+            Response::Taken | Response::Recovered => {
+                flight.finish(Ok(()));
+                self.in_flight.remove(index);
+            }
+            Response::Received => flight.stage = Stage::Received,
+            Response::Rejected | Response::Refused(_) => flight.stage = Stage::Lost,
+            Response::Unknown | Response::ProbeTaken => {}
         }
         Ok(())
     }

@@ -251,7 +251,7 @@ impl Connection {
                 }
                 idle_at = now + RECONNECT_PAUSE;
             }
-            let wake_at = self.outbound.deadline().map_or(idle_at, |deadline| deadline.min(idle_at));
+            let wake_at = self.outbound.next_time().map_or(idle_at, |deadline| deadline.min(idle_at));
             tokio::select! {
                 event = link.next(ReadMode::On) => self.handle(link, event?)?,
                 command = self.commands.recv(), if is_open && self.outbound.has_room() => {
@@ -264,6 +264,9 @@ impl Connection {
     }
 
     fn handle(&mut self, link: &mut Link, event: Event) -> io::Result<()> {
+        if !matches!(event, Event::Sent) {
+            self.outbound.heard();
+        }
         match event {
             Event::Sent => self.outbound.sent(),
             Event::Oversized(packet, size) => {

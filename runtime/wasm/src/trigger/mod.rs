@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+pub(crate) use sampan_mqtt_delivery::inbox::Outcome;
 use sampan_mqtt_wire::Message;
 use tokio::time::timeout;
 use wasmtime::component::{ComponentNamedList, Instance, Lift, Lower};
@@ -45,19 +46,6 @@ pub(crate) enum Input {
     Cron(u64),
     /// A message.
     Message(MessageExport, Arc<Message>),
-}
-
-/// How a call ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// The handler returned success.
-    Handled,
-    /// It returned an error, trapped, or took too much time or memory.
-    Failed,
-    /// It says that another call would not help.
-    Rejected,
-    /// The container had no room for the instance, which says nothing about the input.
-    NoRoom,
 }
 
 /// A component that triggers call.

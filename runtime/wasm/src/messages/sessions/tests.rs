@@ -4,8 +4,8 @@ use sampan_mqtt_wire::{Message, Packet, Version};
 
 use super::record::{NODE_LIMIT, SESSION_LIMIT};
 use super::*;
-use crate::messages::files::FileId;
 use crate::messages::spool::{Found, Spool};
+use sampan_mqtt_delivery::inbox::FileId;
 
 struct Node {
     directory: tempfile::TempDir,

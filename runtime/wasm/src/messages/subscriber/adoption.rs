@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use sampan_mqtt_delivery::inbox::Origin;
 
 use super::{Done, Subscriber};
 use crate::messages::channel::Channel;
-use crate::messages::inbox::Origin;
+
 use crate::messages::sessions::Claim;
 use crate::messages::shared::blocking;
 
@@ -52,7 +53,10 @@ impl Adoption {
 impl Subscriber {
     pub(super) fn advance_adoption(&mut self, now: Instant) {
         let Some(orphan) = &mut self.adoption.channel else { return self.look_for_orphan(now) };
-        let Some(link) = self.own.link().filter(|_| orphan.is_open()) else { return };
+        if !orphan.is_open() {
+            return;
+        }
+        let Some(link) = self.own.link() else { return };
         let ping = *self.adoption.ping.get_or_insert_with(|| link.ping());
         if !link.has_answered(ping) {
             return;
@@ -73,11 +77,14 @@ impl Subscriber {
         if !is_due || adoption.is_moving || self.stop.is_some() || !self.own.is_subscribed() {
             return;
         }
-        (adoption.has_looked, adoption.look_at) =
-            (true, Some(self.shared.sessions.grace_ends()).filter(|at| *at > now));
+        adoption.has_looked = true;
+        // After a start of the node, a session becomes an orphan only when its pod has had time to return.
+        adoption.look_at = Some(self.shared.sessions.grace_ends()).filter(|at| *at > now);
         let Some(claim) = self.own.claim.adopt(&adoption.skipped) else { return };
         adoption.is_moving = true;
-        let (shared, spool, orphan) = (self.shared.clone(), self.spool.clone(), claim.clone());
+        let shared = self.shared.clone();
+        let spool = self.spool.clone();
+        let orphan = claim.clone();
         let moved = blocking(move || {
             let (files, result) = spool.take_over(&orphan);
             Ok((shared.inspect(&spool, files), result))
@@ -89,7 +96,10 @@ impl Subscriber {
     /// Goes on with an orphan's session after its stored messages.
     pub(super) fn taken_over(&mut self, claim: Arc<Claim>, result: io::Result<()>) {
         self.adoption.is_moving = false;
-        let Some(record) = claim.record().filter(|_| self.stop.is_none()) else { return };
+        if self.stop.is_some() {
+            return;
+        }
+        let Some(record) = claim.record() else { return };
         if let Err(error) = result {
             return self
                 .count_failure(record.client_id, &format!("failed to move its stored messages: {error}"));
@@ -100,7 +110,8 @@ impl Subscriber {
             return;
         }
         if !is_reachable && record.is_established {
-            let (id, broker) = (&record.client_id, &record.broker);
+            let id = &record.client_id;
+            let broker = &record.broker;
             self.shared.report(
                 "SessionLeft",
                 &format!("the session {id:?} of an earlier pod stays at the MQTT broker {broker}"),
@@ -133,7 +144,8 @@ impl Subscriber {
 
     fn count_failure(&mut self, client_id: String, why: &str) {
         let adoption = &mut self.adoption;
-        (adoption.failures, adoption.look_at) = (adoption.failures + 1, Some(Instant::now() + RETRY_AFTER));
+        adoption.failures += 1;
+        adoption.look_at = Some(Instant::now() + RETRY_AFTER);
         if adoption.failures >= MAX_FAILURES {
             let message = format!(
                 "the MQTT session {client_id:?} of an earlier pod cannot be taken over, and keeps its messages and its \

@@ -3,11 +3,13 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use sampan_mqtt_delivery::inbox::{ASSUMED_WINDOW, Delivery, Disposition, Key, Origin};
 use sampan_mqtt_wire::{DUPLICATE, Packet, Qos, Version, kind, malformed};
 
 use super::Subscriber;
 use crate::messages::channel::Change;
-use crate::messages::inbox::{Delivery, Disposition, Key, Origin};
+
+use crate::messages::settings::WINDOW;
 use crate::messages::shared::blocking;
 use crate::mqtt::{Event, FIRST_PUBLISH_ID, Link, MAX_MESSAGE_BYTES};
 
@@ -46,6 +48,7 @@ impl Subscriber {
                 );
                 self.shared.report("SessionLost", &message);
             }
+            self.inbox.window = if link.version == Version::V5 { WINDOW } else { ASSUMED_WINDOW };
             self.outbound.connected(&mut link, Instant::now());
         }
         if let Some(channel) = self.channel(origin) {
@@ -57,7 +60,7 @@ impl Subscriber {
         // A broker that allows one connection for each login has ended this one for the orphan's.
         self.fail_adoption(&error.to_string());
         if origin == Origin::Own {
-            self.own.lost(error);
+            self.own.lost(error, self.outbound.unacknowledged_topic());
             self.outbound.lost(error);
             self.inbox.disconnected(origin);
         }
@@ -65,13 +68,15 @@ impl Subscriber {
 
     /// Opens a new connection if messages were skipped, and the inbox is ready for them.
     pub(super) fn fetch_skipped(&mut self, origin: Origin, now: Instant) {
-        let due = self.channel(origin).and_then(|channel| channel.redeliver_at);
-        if due.is_some_and(|due| self.inbox.wants_redelivery(due, now)) {
-            self.channel(origin).into_iter().for_each(|channel| channel.renew());
-            self.inbox.disconnected(origin);
-            if origin == Origin::Own {
-                self.outbound.lost(&io::Error::other("the node has ended it to get messages again"));
-            }
+        if !self.inbox.wants_redelivery(origin, now) {
+            return;
+        }
+        if let Some(channel) = self.channel(origin) {
+            channel.renew();
+        }
+        self.inbox.disconnected(origin);
+        if origin == Origin::Own {
+            self.outbound.lost(&io::Error::other("the node has ended it to get messages again"));
         }
     }
 
@@ -80,8 +85,13 @@ impl Subscriber {
         let Some(version) = self.channel(origin).and_then(|channel| Some(channel.link()?.version)) else {
             return Ok(());
         };
-        if let Some(stop) = self.stop.as_mut().filter(|_| !matches!(event, Event::Pong | Event::Sent)) {
-            stop.extend();
+        if !matches!(event, Event::Pong | Event::Sent) {
+            if let Some(stop) = &mut self.stop {
+                stop.extend();
+            }
+            if origin == Origin::Own {
+                self.outbound.heard();
+            }
         }
         match event {
             Event::Sent if origin == Origin::Own => self.outbound.sent(),
@@ -100,7 +110,7 @@ impl Subscriber {
                 let (id, code) = packet.acknowledgement(version).ok_or_else(malformed)?;
                 let is_outbound =
                     origin == Origin::Own && id >= FIRST_PUBLISH_ID && packet.kind != kind::PUBREL;
-                if let Some(link) = self.own.link().filter(|_| is_outbound) {
+                if is_outbound && let Some(link) = self.own.link() {
                     self.outbound.acknowledged(link, &packet)?;
                 } else if let Some(channel) = self.channel(origin) {
                     channel.acknowledged(packet.kind, id, code)?;
@@ -118,25 +128,19 @@ impl Subscriber {
         version: Version,
         oversize: Option<usize>,
     ) -> io::Result<Option<Key>> {
-        let (message, id) = packet.message(version).ok_or_else(malformed)?;
+        let (mut message, id) = packet.message(version).ok_or_else(malformed)?;
         let is_reply = self.outbound.take_reply(&message, oversize);
         let is_wanted = !is_reply && self.shared.settings.matches_topic(&message.topic);
-        let (is_awaited, has_room, now) =
-            (message.qos != Qos::AtMostOnce, self.inbox.has_room(), Instant::now());
+        let now = Instant::now();
         let Some(channel) = self.channel(origin) else { return Ok(None) };
         channel.touch();
-        if is_awaited && (!has_room || channel.redeliver_at.is_some()) {
-            channel.redeliver_at.get_or_insert(now);
+        if self.inbox.skips(origin, message.qos, now) {
             return Ok(None);
         }
         let disposition = match oversize {
             _ if !is_wanted => Disposition::Ignore,
-            None if has_room => Disposition::Handle,
-            None => {
-                self.report_dropped(&message.topic);
-                Disposition::Ignore
-            }
-            Some(size) if is_awaited && size > MAX_MESSAGE_BYTES => {
+            None => Disposition::Handle,
+            Some(size) if message.qos != Qos::AtMostOnce && size > MAX_MESSAGE_BYTES => {
                 let topic = &message.topic;
                 let why =
                     format!("it has {size} bytes, and no container can take more than {MAX_MESSAGE_BYTES}");
@@ -153,7 +157,10 @@ impl Subscriber {
             }
         };
         let is_duplicate = packet.flags & DUPLICATE != 0;
-        Ok(self.inbox.receive(Delivery { origin, message, id, is_duplicate, disposition }, now))
+        // No handler can see these, and they may be large.
+        message.properties.user = Vec::new();
+        let token = (message.qos, id);
+        Ok(self.inbox.receive(Delivery { origin, message, id, is_duplicate, disposition, token }, now))
     }
 
     async fn begin_draft(&mut self, origin: Origin, key: Key, (version, size): (Version, usize)) {
@@ -188,8 +195,6 @@ impl Subscriber {
 
     fn draft_failed(&mut self, origin: Origin, error: &io::Error) {
         self.store_failed(error);
-        if let Some(channel) = self.channel(origin) {
-            channel.redeliver_at = Some(Instant::now() + REDELIVER_AFTER);
-        }
+        self.inbox.skip_until(origin, Instant::now() + REDELIVER_AFTER);
     }
 }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sampan_cri::Succession;
+use sampan_mqtt_delivery::inbox::{Mode, Origin};
 
 use super::Subscriber;
 use crate::messages::identity::Parting;
-use crate::messages::inbox::{Mode, Origin};
+
 use crate::messages::shared::Shared;
 
 /// How long a subscriber that leaves its session waits for a silent broker.
@@ -64,7 +65,8 @@ impl Stop {
 impl Subscriber {
     pub(super) fn begin_stop(&mut self) {
         self.abandon_adoption();
-        let (neighbours, identity) = (self.own.claim.withdraw(), &self.shared.settings.identity);
+        let neighbours = self.own.claim.withdraw();
+        let identity = &self.shared.settings.identity;
         let succession = self.shared.container().succession.get().copied();
         let parting =
             succession.map_or(Parting::Pause, |succession| identity.parting(succession, neighbours));
@@ -76,7 +78,7 @@ impl Subscriber {
             Parting::Leave => Mode::Evacuating,
         };
         if parting == Parting::Leave {
-            self.own.subscriptions.leave();
+            self.own.subscriptions.retire_all();
             self.own.touch();
         }
         let id = &self.own.session.client_id;

@@ -114,9 +114,9 @@ impl Policy {
 /// The quality of service for `0`, `1` or `2`. A handler may always be called twice, so the protocol's "exactly once"
 /// would only cost time.
 pub fn parse_qos(text: &str) -> Option<Qos> {
-    match text.trim().parse::<u8>().ok()? {
-        0 => Some(Qos::AtMostOnce),
-        1 | 2 => Some(Qos::AtLeastOnce),
+    match text.trim() {
+        "0" => Some(Qos::AtMostOnce),
+        "" | "1" | "2" => Some(Qos::AtLeastOnce),
         _ => None,
     }
 }

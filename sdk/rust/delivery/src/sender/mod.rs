@@ -102,6 +102,8 @@ pub struct Sender {
     /// The rejections that the shell gets when it offers these messages again.
     verdicts: Vec<(u64, Rejection)>,
     topics: Topics,
+    /// How many messages the broker had acknowledged when a caller last got an error without proof.
+    acknowledged_at_report: Option<u64>,
 }
 
 struct Flight {
@@ -159,7 +161,8 @@ impl Sender {
             suspect: None,
             ahead: Vec::new(),
             verdicts: Vec::new(),
-            topics: Topics::default(),
+            topics: Topics::new(policy.rejected),
+            acknowledged_at_report: None,
         }
     }
 
@@ -175,7 +178,7 @@ impl Sender {
 
     /// Forgets which topics the broker has rejected, for when the cause is mended.
     pub fn lift_bars(&mut self) {
-        self.topics = Topics::default();
+        self.topics = Topics::new(self.policy.rejected);
     }
 
     /// The most messages a second.

@@ -71,7 +71,7 @@ impl Pace {
         let rate = self.rate(policy, now).unwrap_or(u32::MAX);
         self.reduced = Some(match policy.throttle {
             Throttle::None => return,
-Throttle::Adaptive => {
+            Throttle::Adaptive => {
                 let taken = self.peak.max(SLOWEST_GUESS).min(rate);
                 ((taken - taken.div_ceil(4)).max(1), Duration::MAX)
             }

@@ -41,8 +41,8 @@ pub enum Silence {
 /// How the rate follows a broker that drops or refuses messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Throttle {
-/// It stays as it is.
-None,
+    /// It stays as it is.
+    None,
     /// It falls below what the broker has taken, and rises again while messages are acknowledged.
     Adaptive,
     /// It falls to 80 a second, or by half, for an hour. That costs fewer losses, each of which ends a connection.
@@ -64,9 +64,9 @@ impl Policy {
         rejected: Rejected::Reported,
         ack_timeout: Duration::from_secs(10),
         silence: Silence::Reconnect,
-rate: None,
-// A handler that fails is called again, so one ignored message would lower the rate without end.
-throttle: Throttle::None,
+        rate: None,
+        // A handler that fails is called again, so one ignored message would lower the rate without end.
+        throttle: Throttle::None,
     };
 
     /// The broker's bridge, which has no program that would ask for another attempt.

@@ -196,6 +196,11 @@ impl Sender {
         suspect.trial.failed();
         symptom.clone_into(&mut suspect.symptom);
         if self.policy.rejected == Rejected::Reported && suspect.trial.has_failed_often() {
+            // There are no probes, but other callers' messages that were taken since the last such failure show as much.
+            if self.acknowledged_at_report.is_some_and(|count| count < self.acknowledged) {
+                self.topics.rejected(message, Cost::Connection, now);
+            }
+            self.acknowledged_at_report = Some(self.acknowledged);
             let rejection = Rejection { cause: Cause::Unproven, why: symptom.to_owned(), retry_at: now };
             self.verdicts.push((message.key, rejection));
         }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Outline;
+use super::{Outline, Rejected};
 use crate::doubled;
 
 /// The first pause of a topic, and the least time between two attempts that each cost a connection.
@@ -24,8 +24,8 @@ pub(super) enum Cost {
     Connection,
 }
 
-#[derive(Default)]
 pub(super) struct Topics {
+    longest_pause: Duration,
     known: BTreeMap<u64, Topic>,
     /// No rejected message is tried again before this time, so that many of them leave the connection to the others.
     retry_at: Duration,
@@ -54,6 +54,12 @@ impl Topic {
 }
 
 impl Topics {
+    pub(super) fn new(rejected: Rejected) -> Self {
+        // The callers of a barred topic get errors, which must end soon after the cause.
+        let longest_pause = if rejected == Rejected::Reported { FIRST_PAUSE } else { LONGEST_PAUSE };
+        Self { longest_pause, known: BTreeMap::new(), retry_at: Duration::ZERO }
+    }
+
     /// Whether the broker has rejected the last message of this topic, or this one without taking another since.
     pub(super) fn is_failing(&self, message: &Outline) -> bool {
         self.known.get(&message.topic).map_or(message.was_rejected, |topic| !topic.is_working)
@@ -94,10 +100,11 @@ impl Topics {
         if needs_spacing && self.retry_at <= now {
             self.retry_at = now + FIRST_PAUSE;
         }
+        let longest_pause = self.longest_pause;
         let topic = self.entry(message.topic);
         let until = match cost {
             Cost::Packet => now + FIRST_PAUSE,
-            Cost::Connection => now + doubled(FIRST_PAUSE, topic.pauses, LONGEST_PAUSE),
+            Cost::Connection => now + doubled(FIRST_PAUSE, topic.pauses, longest_pause),
         };
         // An old and a new message may both be tried after one pause, which doubles only once.
         if topic.retry_at <= now && (message.was_rejected || topic.streak > 0) {
@@ -110,7 +117,7 @@ impl Topics {
         topic.smallest = if topic.streak == 0 { message.bytes } else { topic.smallest.min(message.bytes) };
         topic.streak = topic.streak.saturating_add(1);
         topic.is_working = false;
-        
+
         // Both are due together, so the older messages are tried first and keep their order.
         topic.test_at = until;
         until
