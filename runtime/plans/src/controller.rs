@@ -10,12 +10,14 @@ use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::ResourceExt as _;
-use kube::api::{Api, ApiResource, DynamicObject};
 use sampan_client::{EventType, Recorder};
+use sampan_kinds::window::Window;
 use sampan_manifests::{Applier, ApplyError};
-use sampan_releases::node_call::{self, BoxError, CallError};
-use sampan_releases::sites::SiteWatch;
-use sampan_releases::{Window, mirror};
+use sampan_rollout::holds;
+use sampan_rollout::mirror::mirror;
+use sampan_rollout::node_call::{self, BoxError, CallError};
+use sampan_rollout::objects::resource;
+use sampan_rollout::sites::SiteWatch;
 use sampan_util::backoff::Backoff;
 use sampan_util::error::chain;
 use serde_json::{Value, json};
@@ -47,7 +49,7 @@ type Jobs = Option<BTreeMap<String, String>>;
 /// idle watch.
 pub fn run(client: kube::Client, servers: Arc<dyn Servers>) -> BoxFuture<'static, ()> {
     let (sender, mut jobs) = watch::channel(None);
-    let plans = mirror(objects(&client, "sampan.dev", "Plan", "plans"), "", sender, |plan| {
+    let plans = mirror(resource(&client, ("sampan.dev", "Plan", "plans"), None), "", sender, |plan| {
         Some(job_of(&plan.uid().unwrap_or_default(), plan.metadata.generation.unwrap_or_default()))
     });
     let work = async move {
@@ -61,8 +63,9 @@ pub fn run(client: kube::Client, servers: Arc<dyn Servers>) -> BoxFuture<'static
             };
             let rounds = controller.run(jobs.clone(), nodes).boxed();
             let gone = async { jobs.wait_for(|it| !has_plans(it)).await.is_ok() };
+            let all_nodes = resource(&client, ("", "Node", "nodes"), None);
             tokio::select! {
-                () = mirror(objects(&client, "", "Node", "nodes"), "", sender, |node| Some(Machine::of_node(node))) => {}
+                () = mirror(all_nodes, "", sender, |node| Some(Machine::of_node(node))) => {}
                 () = rounds => {}
                 _ = gone => {}
             }
@@ -73,11 +76,6 @@ pub fn run(client: kube::Client, servers: Arc<dyn Servers>) -> BoxFuture<'static
 
 fn has_plans(jobs: &Jobs) -> bool {
     jobs.as_ref().is_some_and(|jobs| !jobs.is_empty())
-}
-
-fn objects(client: &kube::Client, group: &str, kind: &str, plural: &str) -> Api<DynamicObject> {
-    let kind = kube::core::GroupVersionKind::gvk(group, "v1", kind);
-    Api::all_with(client.clone(), &ApiResource::from_gvk_with_plural(&kind, plural))
 }
 
 fn job_of(uid: &str, generation: i64) -> String {
@@ -341,7 +339,7 @@ impl Controller {
         let (name, action) = match poll {
             Poll::Call(name, action) => (name, action),
             Poll::Holders(name) => {
-                let holders = sampan_releases::holders_of_node(&self.client, &name).boxed().await;
+                let holders = holds::of_node(&self.client, &self.applier, &name).boxed().await;
                 return Response::Holders(name, holders);
             }
         };

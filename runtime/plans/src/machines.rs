@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
-use sampan_releases::node_call::{BoxError, CallError};
-use sampan_releases::sites::{Site, Sites};
+use sampan_rollout::node_call::{BoxError, CallError};
+use sampan_rollout::sites::{Site, Sites};
 use serde_json::Value;
 
 /// A server.
@@ -67,7 +67,7 @@ impl Machine {
             identity: crc32fast::hash(identity.as_bytes()),
             is_online: is_ready,
             has_pods: is_ready,
-            is_at_data_cap: sampan_releases::sites::is_at_data_cap(node),
+            is_at_data_cap: sampan_rollout::sites::is_at_data_cap(node),
             member: None,
             site: None,
         }

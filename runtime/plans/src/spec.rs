@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use sampan_api::selector::LabelSelector;
-use sampan_releases::waves::Policy;
-use sampan_releases::{SpecDuration, Window, WindowError, duration};
+use sampan_kinds::window::{Window, WindowError};
+use sampan_rollout::duration::{SpecDuration, duration};
+use sampan_rollout::waves::Policy;
 use semver::Version;
 use serde::Deserialize;
 use serde_json::Value;
@@ -51,7 +52,7 @@ pub(crate) enum SpecError {
     #[error("invalid version {version:?}")]
     Version { version: String, source: semver::Error },
     #[error("invalid nodeSelector")]
-    NodeSelector(#[source] sampan_releases::node_call::BoxError),
+    NodeSelector(#[source] sampan_rollout::node_call::BoxError),
     #[error("invalid rolloutPolicy")]
     Policy(#[source] serde_json::Error),
     #[error(transparent)]

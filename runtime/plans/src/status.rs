@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use sampan_releases::waves::Waves;
+use sampan_rollout::waves::Waves;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::Binary;

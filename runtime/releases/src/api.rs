@@ -9,9 +9,11 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::{Api, ApiResource, DynamicObject};
+use kube::api::{Api, DynamicObject};
 use sampan_client::EventType;
 use sampan_manifests::{Applier, ApplyError};
+pub(crate) use sampan_rollout::objects::{escape, resource};
+use sampan_rollout::sites::trim_values;
 use serde_json::{Value, json};
 
 use crate::error::ReleaseError;
@@ -49,20 +51,6 @@ pub(crate) struct Release {
     previews: Vec<Value>,
     /// Present in a SiteRelease, whose spec and generation are those of its Release.
     pub(crate) site: Option<Arc<SiteScope>>,
-}
-
-/// The objects of a resource, for watches.
-pub(crate) fn resource(
-    client: &kube::Client,
-    (group, kind, plural): (&str, &str, &str),
-    namespace: Option<&str>,
-) -> Api<DynamicObject> {
-    let gvk = kube::core::GroupVersionKind::gvk(group, "v1", kind);
-    let resource = ApiResource::from_gvk_with_plural(&gvk, plural);
-    match namespace {
-        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
-        None => Api::all_with(client.clone(), &resource),
-    }
 }
 
 /// All Releases, for watches.
@@ -311,23 +299,11 @@ impl Release {
     }
 }
 
-/// Removes the trailing newlines of values, which files have.
-pub(crate) fn trim_values(variables: &mut sampan_bundle::Variables) {
-    variables.values_mut().for_each(|value| value.truncate(value.trim_end_matches(['\r', '\n']).len()));
-}
-
 /// What to do if a Release does not exist.
 #[derive(Clone, Copy)]
 pub(crate) enum IfMissing {
     Fail,
     Create,
-}
-
-/// Percent-encodes a segment of a path, or a value of a query.
-pub(crate) fn escape(text: &str) -> String {
-    const RESERVED: &percent_encoding::AsciiSet =
-        &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
-    percent_encoding::utf8_percent_encode(text, RESERVED).to_string()
 }
 
 fn drop_nulls(value: &mut Value) {

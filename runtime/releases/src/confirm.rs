@@ -11,11 +11,11 @@ use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::StreamExt as _;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
+use sampan_rollout::node_call::{self, BoxError, CallError};
 use sampan_util::error::chain;
 use serde_json::{Value, json};
 
 use crate::api::{self, Release};
-use crate::node_call::{self, BoxError, CallError};
 use crate::state::Status;
 use crate::workloads::{is, text};
 

@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::Machine;
 use crate::api::{self, IfMissing, Release};
 use crate::fleet::{self, Shared};
-use crate::mirror::{hash, node_state};
+use crate::hashes::{hash, node_state};
 use crate::steps::{Signals, Worker};
 
 /// The task of a Release.

@@ -7,11 +7,11 @@ use k8s_openapi::api::core::v1::Secret;
 use sampan_bundle::{Access, Bundle, BundleError, Digest, Offer, PublicKey, Revision, Selector, Source};
 use sampan_cri::PullCredentials;
 use sampan_images::{DigestError, Timeouts};
+use sampan_kinds::window::WindowError;
 use sampan_util::backoff::Backoff;
 use sampan_util::error::chain;
 use tokio::time::Instant;
 
-use crate::WindowError;
 use crate::api::Release;
 use crate::error::ReleaseError;
 use crate::machine::Machine;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use http::Method;
 use parking_lot::Mutex;
 use sampan_api::sites;
+use sampan_kinds::window::Window;
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::Window;
 use crate::api::{Release, escape, optional};
 use crate::error::ReleaseError;
 use crate::package::Rendering;

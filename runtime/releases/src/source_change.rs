@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sampan_manifests::Target;
+use sampan_rollout::duration::{SpecDuration, duration};
 use sampan_util::error::chain;
 use serde_json::Value;
 
@@ -15,7 +16,7 @@ use crate::api::{COLLECTION, Release};
 use crate::error::ReleaseError;
 use crate::follow::SourceError;
 use crate::machine::Machine;
-use crate::spec::{Spec, SpecDuration};
+use crate::spec::Spec;
 use crate::state::{PendingEvent, Status};
 use crate::steps::Signals;
 use crate::workloads::text;
@@ -89,7 +90,7 @@ fn find_dead_end(live: &Value, changed: &Value) -> Option<&'static str> {
     // `None` if it is invalid.
     let interval = |object: &Value| {
         let given = object.pointer("/spec/interval").and_then(Value::as_str).map(str::to_owned);
-        Some(crate::duration(given.map(SpecDuration::try_from).transpose().ok()?, 0))
+        Some(duration(given.map(SpecDuration::try_from).transpose().ok()?, 0))
     };
     match text(changed, "/spec/url") {
         "" => Some("it has no url"),

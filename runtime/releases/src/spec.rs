@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use sampan_api::duration::{InvalidDuration, parse_capped};
+use sampan_kinds::window::Window;
+use sampan_rollout::duration::{SpecDuration, duration};
 use serde::Deserialize;
 use serde_json::Value;
-
-use crate::Window;
 
 /// The namespace of the records of releases, and of referenced objects that name none.
 pub(crate) const NAMESPACE: &str = "kube-system";
@@ -121,25 +120,6 @@ impl Spec {
     pub(crate) fn min_ready(&self) -> Duration {
         duration(self.min_ready, 15)
     }
-}
-
-/// A duration in the spec of a Release or a Plan, as Go writes it (`1h30m`). One above a year counts as a year.
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(try_from = "String")]
-pub struct SpecDuration(Duration);
-
-impl TryFrom<String> for SpecDuration {
-    type Error = InvalidDuration;
-
-    fn try_from(text: String) -> Result<Self, InvalidDuration> {
-        parse_capped(&text, Duration::from_secs(365 * 24 * 3600)).map(Self)
-    }
-}
-
-/// The duration of an optional field.
-#[must_use]
-pub fn duration(field: Option<SpecDuration>, default_seconds: u64) -> Duration {
-    field.map_or(Duration::from_secs(default_seconds), |given| given.0)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use sampan_api::selector::LabelSelector;
 use sampan_api::sites;
+pub(crate) use sampan_rollout::objects::{condition, items, text};
 use sampan_scheduler::plugins::tolerates_taint;
 use serde_json::{Value, json};
 
@@ -16,21 +17,6 @@ const CORDONED: &str = "node.kubernetes.io/unschedulable";
 
 /// The sites of the namespaces that are bound to one.
 pub(crate) type Bindings = BTreeMap<String, String>;
-
-/// The string at a JSON pointer; empty if there is none.
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// The elements of the array at a JSON pointer.
-pub(crate) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
-    object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
-}
-
-/// An object's condition of this type.
-pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    items(object, "/status/conditions").iter().find(|condition| text(condition, "/type") == kind)
-}
 
 /// Whether an object's condition of this type is true.
 pub(crate) fn is(object: &Value, kind: &str) -> bool {

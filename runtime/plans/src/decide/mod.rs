@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use sampan_releases::node_call::CallError;
+use sampan_rollout::node_call::CallError;
 
 use self::turns::{Obstacle, Obstacles};
 use crate::machines::{Machine, Machines};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use sampan_releases::node_call::CallError;
+use sampan_rollout::node_call::CallError;
 use sampan_upgrade::{RollbackCause, State};
 use semver::Version;
 

@@ -1,7 +1,7 @@
 //! The decisions, against simulated machines that respond to the polls.
 
 use jiff::SignedDuration;
-use sampan_releases::sites::Site;
+use sampan_rollout::sites::Site;
 use sampan_upgrade::{RollbackCause, State};
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use sampan_releases::WindowError;
-use sampan_releases::waves::{Member, Progress, Verdict};
+use sampan_kinds::window::WindowError;
+use sampan_rollout::waves::{Member, Progress, Verdict};
 use semver::Version;
 
 use super::Observed;

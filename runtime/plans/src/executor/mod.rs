@@ -18,7 +18,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use sampan_bundle::PublicKey;
 use sampan_images::Digest;
-use sampan_releases::node_call::{self, BoxError, Handler};
+use sampan_rollout::node_call::{self, BoxError, Handler};
 use sampan_upgrade::{Directory, Signed};
 use sampan_util::error::chain;
 use serde_json::{Value, json};

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use sampan_api::selector::{LabelSelector, SelectorError};
+use sampan_rollout::sites::Site;
+use sampan_rollout::waves::{Member, Policy, Progress, Tally, Verdict};
 
 use crate::records;
 use crate::restore::DOWNGRADE_PREFIX;
-use crate::sites::Site;
 use crate::spec::Spec;
 use crate::state::{
     Assignment, PendingEvent, Revision, RevisionKey, Rollout, SiteCounts, SiteSummary, Status, Step,
     compare_versions,
 };
-use crate::waves::{Member, Policy, Progress, Tally, Verdict};
 
 /// The variable with a site's name, unless the site sets it.
 const NAME_VARIABLE: &str = "SITE";
@@ -50,7 +50,7 @@ pub(super) struct SiteNode {
     pub(super) is_ready: bool,
     pub(super) is_cordoned: bool,
     pub(super) is_at_data_cap: bool,
-    /// See [`crate::mirror::node_state`].
+    /// See [`crate::hashes::node_state`].
     pub(super) state: u64,
 }
 

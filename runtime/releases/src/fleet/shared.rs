@@ -9,15 +9,16 @@ use kube::api::{Api, ApiResource, DynamicObject};
 use kube::core::{GroupVersionKind, PartialObjectMeta};
 use sampan_api::sites;
 use sampan_client::list_watch::{Event, list_watch};
+use sampan_rollout::mirror::{Mirrored, mirror};
+use sampan_rollout::sites::SiteWatch;
 use serde_json::Value;
 use tokio::sync::{broadcast, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::decide::SiteNode;
 use crate::api;
-use crate::mirror::{Mirrored, mirror, node_state};
+use crate::hashes::node_state;
 use crate::scope::Permits;
-use crate::sites::SiteWatch;
 use crate::workloads::is;
 
 /// The kinds whose changes wake a site, as group and kind.
@@ -64,7 +65,7 @@ fn site_node(node: &DynamicObject) -> Option<SiteNode> {
         name: node.name_any(),
         is_ready: is(&node.data, "Ready"),
         is_cordoned: node.data.pointer("/spec/unschedulable") == Some(&Value::Bool(true)),
-        is_at_data_cap: crate::sites::is_at_data_cap(node),
+        is_at_data_cap: sampan_rollout::sites::is_at_data_cap(node),
         state: node_state(node),
     })
 }

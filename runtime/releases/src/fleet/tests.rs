@@ -59,7 +59,7 @@ impl Cluster {
         cluster
     }
 
-    fn site(&mut self, name: &str) -> &mut crate::sites::Site {
+    fn site(&mut self, name: &str) -> &mut sampan_rollout::sites::Site {
         &mut self.sites.get_mut(name).unwrap().site
     }
 

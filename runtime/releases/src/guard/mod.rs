@@ -15,6 +15,7 @@ use std::time::Duration;
 use axum::Router;
 use futures::FutureExt as _;
 use sampan_agent::{NodeRouter, StandIn};
+use sampan_rollout::node_call;
 use sampan_util::backoff::Backoff;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, Notify};
@@ -23,7 +24,6 @@ use tokio::time::Instant;
 use self::judge::{Judge, Look, Stage, State};
 pub(crate) use self::order::{Answer, GUARD, Order, Progress, Task, Terms};
 use crate::health::{Restarts, Sample};
-use crate::node_call;
 use crate::workloads::text;
 
 /// The topic of the notes with a node's verdicts: the IDs of the revisions from which it has gone back, with the reasons.

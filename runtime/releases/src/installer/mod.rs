@@ -20,6 +20,7 @@ use sampan_distribution::Client;
 use sampan_images::single_flight::Stage;
 use sampan_images::{Digest, LinuxImage};
 use sampan_kubelet::eviction::Eviction;
+use sampan_rollout::node_call::{self, BoxError};
 use sampan_wasm::{ImageStore, WasmRuntime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -28,13 +29,11 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::room::recorded_reserve;
-use crate::node_call::{self, BoxError};
 use crate::package::{CodeFile, Image, Rendering};
 use crate::workloads::has_linux;
 
-/// The names of the calls.
+/// The name of the call.
 pub(crate) const INSTALL: &str = "releases/install";
-pub(crate) const HOLDS: &str = "releases/holds";
 /// How long a call waits for its order before it reports the progress.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// After a fault, an order rests for this many times the duration of the attempt, at most for the second value.
@@ -159,7 +158,7 @@ impl Installer {
         let install: node_call::Handler = Arc::new(move |order| Arc::clone(&jobs).serve(order).boxed());
         let holds: node_call::Handler =
             Arc::new(move |_| std::future::ready(Ok(json!(runtime.update_holders()))).boxed());
-        node_call::route(INSTALL, install).merge(node_call::route(HOLDS, holds))
+        node_call::route(INSTALL, install).merge(node_call::route(sampan_rollout::holds::CALL, holds))
     }
 }
 

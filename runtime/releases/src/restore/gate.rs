@@ -8,11 +8,12 @@ use http::{Method, StatusCode};
 use sampan_api::names::is_dns1123_label;
 use sampan_api::sites;
 use sampan_manifests::Applier;
+use sampan_rollout::sites::AHEAD_PREFIX;
 use sampan_util::error::chain;
 use serde_json::{Value, json};
 
 use super::ledger::Ledger;
-use super::{AHEAD_PREFIX, DOWNGRADE_PREFIX, SiteVersions, Stamp};
+use super::{DOWNGRADE_PREFIX, SiteVersions, Stamp};
 use crate::api::{COMPONENT, escape, optional};
 use crate::error::ReleaseError;
 use crate::state::{UNVERSIONED, compare_versions};

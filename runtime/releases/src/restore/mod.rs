@@ -23,9 +23,8 @@ pub(crate) use self::ledger::stamp_version;
 pub use self::node::node_route;
 pub(crate) use self::node::{Notice, STAMP, take_back};
 
-/// What precedes a Release's name in the annotation of a site's namespace with the version by which the site is ahead.
-pub(crate) const AHEAD_PREFIX: &str = "ahead.sampan.dev/";
-/// The same for an administrator's permission to go back from that version. It is used once.
+/// What precedes a Release's name in the annotation of a site's namespace with an administrator's permission to go back
+/// from the version by which the site is ahead. It is used once.
 pub(crate) const DOWNGRADE_PREFIX: &str = "downgrade.sampan.dev/";
 
 /// One change of a site's version. The same version gets a new stamp each time that the site changes to it.

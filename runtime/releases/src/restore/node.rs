@@ -6,13 +6,13 @@ use std::sync::Arc;
 use axum::Router;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
+use sampan_rollout::node_call::{self, BoxError};
 use sampan_util::kept;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{SiteVersions, Stamp};
 use crate::machine::blocking;
-use crate::node_call::{self, BoxError};
 
 /// The name of the call.
 pub(crate) const STAMP: &str = "releases/stamp";

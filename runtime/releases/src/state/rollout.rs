@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use sampan_rollout::waves::{Verdict, Waves};
 use serde::{Deserialize, Serialize};
 
 use super::{Bundle, PendingEvent, Progress, Revision, RevisionKey, Status, Step, Update, compare_versions};
-use crate::waves::{Verdict, Waves};
 
 /// How many abandoned revisions are remembered.
 const MAX_ABANDONED: usize = 64;

@@ -9,13 +9,13 @@ use std::cmp::Ordering;
 use http::Method;
 use sampan_bundle::{Hook, HookEvent};
 use sampan_manifests::Target;
+use sampan_rollout::sites::AHEAD_PREFIX;
 use serde_json::{Value, json};
 
 use super::{MAX_CHECK_AGE, Worker};
 use crate::api::{Release, escape, optional};
 use crate::error::ReleaseError;
 use crate::installer::Task;
-use crate::restore::AHEAD_PREFIX;
 use crate::scope::SiteScope;
 use crate::state::{Report, Status, Switch, Update, compare_versions};
 use crate::workloads::{is, text};

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sampan_agent::stand_in::ObjectName;
+use sampan_rollout::node_call::{self, CallError};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -12,7 +13,6 @@ use super::probe::exempt_name;
 use crate::api::Release;
 use crate::error::ReleaseError;
 use crate::guard::{Answer, GUARD, Order, Progress, Task, Terms};
-use crate::node_call::{self, CallError};
 use crate::records;
 use crate::state::{Report, Revision, Status, Step};
 use crate::workloads::{is, text};

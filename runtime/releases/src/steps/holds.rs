@@ -1,21 +1,18 @@
-//! Finds the pods that hold updates: by their annotation, and by asking the nodes for calls of the SDK.
+//! Finds the pods that hold the update of a Release, on all nodes that it concerns.
 
 use std::collections::BTreeSet;
 
 use futures::{FutureExt as _, StreamExt as _};
+use sampan_rollout::holds;
 use serde_json::Value;
 
 use super::nodes::CONCURRENT_CALLS;
 use crate::api::{Release, escape};
 use crate::error::ReleaseError;
-use crate::installer::HOLDS;
-use crate::node_call::{self, CallError};
 use crate::package::Rendering;
 use crate::state::Revision;
 use crate::workloads::{is, items, site_of, text};
 
-/// The annotation of a pod that holds updates.
-const ANNOTATION: &str = "/metadata/annotations/sampan.dev~1hold-updates";
 /// How many holders a message names.
 const MAX_NAMED_HOLDERS: usize = 3;
 /// The number of pods that are read at once.
@@ -75,15 +72,14 @@ impl Release {
         let mut holders = BTreeSet::<String>::new();
         self.visit_pods(&mut |pod| {
             if !foreign.contains(text(pod, "/spec/nodeName")) {
-                holders.extend(annotated(pod));
+                holders.extend(holds::by_annotation(pod));
             }
         })
         .await?;
         let mut calls = Vec::new();
         for node in nodes {
             if is(&node, "Ready") {
-                calls
-                    .push(query_node_holders(&self.client, text(&node, "/metadata/name").to_owned()).boxed());
+                calls.push(holds::by_sdk(&self.client, text(&node, "/metadata/name").to_owned()).boxed());
             }
         }
         let found =
@@ -103,33 +99,6 @@ impl Release {
 fn unreached(nodes: &[Value], renderings: &[Rendering]) -> BTreeSet<String> {
     let unreached = nodes.iter().filter(|node| !renderings.iter().any(|rendering| rendering.reaches(node)));
     unreached.map(|node| text(node, "/metadata/name").to_owned()).collect()
-}
-
-/// Who holds updates on one node, each as a part of a message.
-pub async fn holders_of_node(client: &kube::Client, node: &str) -> Vec<String> {
-    let selector = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
-    let path = format!("/api/v1/pods?fieldSelector={}", escape(&selector));
-    let applier = sampan_manifests::Applier::new(client.clone(), crate::api::COMPONENT);
-    let Ok(pods) = applier.request(http::Method::GET, &path, None).await else {
-        return vec![format!("node {node}, whose pods cannot be read")];
-    };
-    let mut holders: Vec<String> = items(&pods, "/items").iter().filter_map(annotated).collect();
-    holders.extend(query_node_holders(client, node.to_owned()).await);
-    holders
-}
-
-/// The pod's name for a message, if its annotation holds updates.
-fn annotated(pod: &Value) -> Option<String> {
-    (pod.pointer(ANNOTATION).is_some() && text(pod, ANNOTATION) != "false")
-        .then(|| format!("pod {}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name")))
-}
-
-async fn query_node_holders(client: &kube::Client, node: String) -> Vec<String> {
-    match node_call::call(client, &node, HOLDS, &Value::Null).await {
-        Ok(pods) => items(&pods, "").iter().map(|pod| format!("pod {}", text(pod, ""))).collect(),
-        Err(CallError::Unsupported) => Vec::new(),
-        Err(_) => vec![format!("node {node}, which does not respond")],
-    }
 }
 
 #[cfg(test)]

@@ -3,13 +3,13 @@
 use std::collections::{BTreeSet, HashMap};
 
 use futures::{FutureExt as _, StreamExt as _};
+use sampan_rollout::node_call::{self, CallError};
 use sampan_util::error::chain;
 use serde_json::{Value, json};
 
 use crate::api::Release;
 use crate::error::ReleaseError;
 use crate::installer::{INSTALL, Order, Outcome, Task};
-use crate::node_call::{self, CallError};
 use crate::package::{Rendering, complete, unpin};
 use crate::records;
 use crate::state::Report;

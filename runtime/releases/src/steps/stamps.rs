@@ -1,11 +1,11 @@
 //! Tells a site's nodes which version they have, so that they can report it after a restore; see [`crate::restore`].
 
+use sampan_rollout::node_call::{self, CallError};
 use sampan_util::error::chain;
 use serde_json::json;
 
 use super::Worker;
 use crate::error::ReleaseError;
-use crate::node_call::{self, CallError};
 use crate::records;
 use crate::restore::{Notice, STAMP, Stage, Stamp, stamp_version};
 use crate::scope::SiteScope;

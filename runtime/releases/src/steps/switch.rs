@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_kinds::window::Window;
 use serde_json::Value;
 
 use super::objects::targets;
 use super::probe::{affects_readiness, exempt_name};
 use super::{MAX_CHECK_AGE, SITE_PAUSE, Worker};
-use crate::Window;
 use crate::api::Release;
 use crate::package::Rendering;
 use crate::state::{PendingEvent, Report, Status, Switch, Update, elapsed};

@@ -10,7 +10,7 @@ use sampan_agent::NodeRouter;
 use sampan_apiserver::{ApiServer, UserInfo};
 use sampan_plans::{BinaryGrants, Executor, Member, Servers};
 use sampan_raft::RaftStore;
-use sampan_releases::node_call::{BoxError, CallError};
+use sampan_rollout::node_call::{BoxError, CallError};
 use sampan_transport::{PeerIdentity, Purpose, Stream, frame};
 use sampan_tunnel::TunnelServer;
 use sampan_tunnel::content::Upstream;

@@ -1,16 +1,12 @@
 //! Keeps excerpts of watched objects, so that a loop wakes only for the changes that concern it.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use futures::future::BoxFuture;
 use kube::ResourceExt as _;
 use kube::api::{Api, DynamicObject};
 use sampan_client::list_watch::{Event, list_watch};
-use serde_json::{Value, json};
 use tokio::sync::watch;
-
-use crate::workloads::is;
 
 /// The excerpts by the objects' namespaces, or by their names if they have none. `None` until the first list has ended.
 pub type Mirrored<T> = Option<BTreeMap<String, T>>;
@@ -48,24 +44,4 @@ pub fn mirror<T: PartialEq + Send + Sync + 'static>(
             _ => false,
         });
     })
-}
-
-pub(crate) fn hash(value: &Value) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.to_string().hash(&mut hasher);
-    hasher.finish()
-}
-
-/// A hash of what decides which images a node needs, whether it can get them, and whether it has gone back alone.
-pub(crate) fn node_state(node: &DynamicObject) -> u64 {
-    let version = node.data.pointer("/status/nodeInfo/kubeletVersion");
-    let gone_back = node.annotations().get(sampan_agent::stand_in::GONE_BACK);
-    hash(&json!([
-        node.uid(),
-        node.labels(),
-        node.data.get("spec"),
-        is(&node.data, "Ready"),
-        version,
-        gone_back
-    ]))
 }

@@ -6,7 +6,7 @@ use sampan_api::selector::{LabelSelector, SelectorError};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::spec::{SpecDuration, duration};
+use crate::duration::{SpecDuration, duration};
 
 /// The share of a wave that must succeed, if a policy names none.
 const DEFAULT_THRESHOLD: Percent = Percent(90);
@@ -63,12 +63,15 @@ pub(super) struct Budget {
 
 /// How the members stand to one version.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tally {
-    pub(crate) succeeded: usize,
-    pub(crate) failed: usize,
+pub struct Tally {
+    /// Those that run it.
+    pub succeeded: usize,
+    /// Those that have refused it or have gone back.
+    pub failed: usize,
     /// Those that have a lower version or none, and have not tried it.
-    pub(crate) behind: usize,
-    pub(crate) behind_and_online: usize,
+    pub behind: usize,
+    /// Those of them that are online.
+    pub behind_and_online: usize,
 }
 
 impl TryFrom<Value> for Selector {
@@ -111,7 +114,8 @@ impl Policy {
 
     /// Whether a version that was replaced before its waves had ended is good all the same. Those that are behind then
     /// get it without waves, so they must be no majority, and must fit into the disruption budget.
-    pub(crate) fn accepts_replaced(&self, tally: Tally) -> bool {
+    #[must_use]
+    pub fn accepts_replaced(&self, tally: Tally) -> bool {
         let threshold = self.threshold(self.waves() - 1);
         let budget = self.disruption_budget.as_ref().and_then(|budget| budget.max_unavailable);
         tally.succeeded > 0

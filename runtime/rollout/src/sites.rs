@@ -11,10 +11,11 @@ use sampan_bundle::Variables;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::api;
 use crate::mirror::{Mirrored, mirror};
-use crate::restore::AHEAD_PREFIX;
-use crate::workloads::{condition, text};
+use crate::objects::{condition, resource, text};
+
+/// What precedes a Release's name in the annotation of a site's namespace with the version by which the site is ahead.
+pub const AHEAD_PREFIX: &str = "ahead.sampan.dev/";
 
 /// A site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,10 +69,18 @@ pub fn is_at_data_cap(node: &DynamicObject) -> bool {
     condition(&node.data, "DataCap").is_some_and(|condition| text(condition, "/reason") == "DataCapReached")
 }
 
+/// Removes the trailing newlines of values, which files have.
+pub fn trim_values(variables: &mut Variables) {
+    for value in variables.values_mut() {
+        let length = value.trim_end_matches(['\r', '\n']).len();
+        value.truncate(length);
+    }
+}
+
 fn variables_of(map: &DynamicObject) -> Option<Variables> {
     map.namespace().filter(|namespace| namespace.starts_with(sites::NAMESPACE_PREFIX))?;
     let mut variables = sampan_client::from_json(map.data.get("data")?).ok()?;
-    api::trim_values(&mut variables);
+    trim_values(&mut variables);
     Some(variables)
 }
 
@@ -89,7 +98,7 @@ impl SiteWatch {
     pub fn start(client: &kube::Client) -> Self {
         let ((to_namespaces, namespaces), (to_variables, variables)) =
             (watch::channel(None), watch::channel(None));
-        let all = |kind, plural| api::resource(client, ("", kind, plural), None);
+        let all = |kind, plural| resource(client, ("", kind, plural), None);
         let named = format!("metadata.name={}", sites::VARIABLES);
         let watches = futures::future::join(
             mirror(all("Namespace", "namespaces"), "", to_namespaces, Site::of_namespace),

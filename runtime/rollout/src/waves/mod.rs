@@ -13,9 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use self::policy::Policy;
-pub(crate) use self::policy::Tally;
 use self::policy::{Budget, Limit};
+pub use self::policy::{Policy, Tally};
 
 /// The causes of so many failures are stored, each with at most so many characters.
 const MAX_CAUSES: usize = 16;
@@ -130,12 +129,14 @@ impl Waves {
     }
 
     /// The members that count as failed only because they have missed the time limit.
-    pub(crate) fn late(&self) -> &BTreeSet<String> {
+    #[must_use]
+    pub fn late(&self) -> &BTreeSet<String> {
         &self.late
     }
 
     /// Whether all waves have passed.
-    pub(crate) fn is_complete(&self) -> bool {
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
         self.complete
     }
 
