@@ -18,30 +18,42 @@ pub fn mirror<T: PartialEq + Send + Sync + 'static>(
     sender: watch::Sender<Mirrored<T>>,
     excerpt: fn(&DynamicObject) -> Option<T>,
 ) -> BoxFuture<'static, ()> {
-    let key = |object: &DynamicObject| object.namespace().unwrap_or_else(|| object.name_any());
+    // A list is collected aside, so that readers never see a part of it.
     let mut listed = BTreeMap::new();
     list_watch(api, fields, move |event: Event<DynamicObject>| {
-        sender.send_if_modified(|held| match (event, held) {
-            (Event::ListStarted, _) => {
+        sender.send_if_modified(|held| match event {
+            Event::ListStarted => {
                 listed.clear();
                 false
             }
-            (Event::Listed(object), _) => {
-                listed.extend(excerpt(&object).map(|new| (key(&object), new)));
+            Event::Listed(object) => {
+                if let Some(new) = excerpt(&object) {
+                    listed.insert(key(&object), new);
+                }
                 false
             }
-            (Event::ListEnded, held) => {
+            Event::ListEnded => {
                 *held = Some(std::mem::take(&mut listed));
                 true
             }
-            (Event::Put(object), Some(held)) => {
-                let (key, new) = (key(&object), excerpt(&object));
-                let has_changed = held.remove(&key) != new;
-                held.extend(new.map(|new| (key, new)));
-                has_changed
-            }
-            (Event::Deleted(object), Some(held)) => held.remove(&key(&object)).is_some(),
-            _ => false,
+            Event::Put(object) => replace(held, key(&object), excerpt(&object)),
+            Event::Deleted(object) => replace(held, key(&object), None),
+            Event::Undecodable(..) | Event::Failed => false,
         });
     })
+}
+
+fn key(object: &DynamicObject) -> String {
+    object.namespace().unwrap_or_else(|| object.name_any())
+}
+
+/// Replaces or removes an excerpt. Returns whether that is a change.
+fn replace<T: PartialEq>(held: &mut Mirrored<T>, key: String, new: Option<T>) -> bool {
+    let Some(held) = held else { return false };
+    let old = held.remove(&key);
+    let has_changed = old != new;
+    if let Some(new) = new {
+        held.insert(key, new);
+    }
+    has_changed
 }

@@ -60,14 +60,15 @@ pub type Handler = Arc<dyn Fn(Value) -> BoxFuture<'static, Result<Value, BoxErro
 /// The node's route for the calls with this name, such as `releases/prepare`.
 pub fn route(name: &str, handler: Handler) -> Router {
     let serve = move |body: Bytes| {
-        let response = serde_json::from_slice::<Value>(&body).map(|request| handler(request));
+        let pending = serde_json::from_slice::<Value>(&body).map(|request| handler(request));
         async move {
-            match response {
-                Err(error) => (StatusCode::BAD_REQUEST, error.to_string()),
-                Ok(response) => match response.await {
-                    Ok(value) => (StatusCode::OK, value.to_string()),
-                    Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, chain(&*error)),
-                },
+            let pending = match pending {
+                Ok(pending) => pending,
+                Err(error) => return (StatusCode::BAD_REQUEST, error.to_string()),
+            };
+            match pending.await {
+                Ok(value) => (StatusCode::OK, value.to_string()),
+                Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, chain(&*error)),
             }
         }
     };
@@ -88,30 +89,39 @@ pub async fn call(
         .header(http::header::CONTENT_TYPE, "application/json")
         .body(Body::from(request.to_string().into_bytes()))
         .map_err(CallError::transport)?;
-    let exchange = async {
-        let (head, body) = client.send(request).await.map_err(CallError::transport)?.into_parts();
-        let mut body = Box::pin(body);
-        let mut bytes = Vec::new();
-        while let Some(frame) = body.frame().await {
-            if let Ok(data) = frame.map_err(CallError::transport)?.into_data() {
-                bytes.extend_from_slice(&data);
-            }
-            if bytes.len() > MAX_RESPONSE {
-                return Err(CallError::ResponseTooLarge);
-            }
-        }
-        Ok((head.status, bytes))
-    };
-    let exchanged = tokio::time::timeout(TIMEOUT, Box::pin(exchange)).await;
-    let (status, bytes) = exchanged.map_err(|_| CallError::Timeout)??;
-    let parsed = serde_json::from_slice::<Value>(&bytes);
+    let exchanged = tokio::time::timeout(TIMEOUT, Box::pin(exchange(client, request))).await;
+    let (status, body) = exchanged.map_err(|_| CallError::Timeout)??;
     match status {
-        StatusCode::OK => parsed.map_err(CallError::transport),
-        // For a node that is unknown or not connected, the API returns 503.
+        StatusCode::OK => serde_json::from_slice(&body).map_err(CallError::transport),
+        // This can only mean the route: for a node that is unknown or not connected, the API returns 503.
         StatusCode::NOT_FOUND => Err(CallError::Unsupported),
-        _ => {
-            let message = parsed.ok().and_then(|status| Some(status.get("message")?.as_str()?.to_owned()));
-            Err(CallError::Remote(message.unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned())))
+        _ => Err(CallError::Remote(error_message(&body))),
+    }
+}
+
+/// Sends a request, and reads the response up to [`MAX_RESPONSE`].
+async fn exchange(client: &kube::Client, request: Request<Body>) -> Result<(StatusCode, Vec<u8>), CallError> {
+    let response = client.send(request).await.map_err(CallError::transport)?;
+    let status = response.status();
+    let mut body = Box::pin(response.into_body());
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(CallError::transport)?;
+        if let Ok(data) = frame.into_data() {
+            bytes.extend_from_slice(&data);
         }
+        if bytes.len() > MAX_RESPONSE {
+            return Err(CallError::ResponseTooLarge);
+        }
+    }
+    Ok((status, bytes))
+}
+
+/// The message in an error's body: the API server sends a `Status`, and a node's [`route`] a plain string.
+fn error_message(body: &[u8]) -> String {
+    let status: Value = serde_json::from_slice(body).unwrap_or_default();
+    match status.get("message").and_then(Value::as_str) {
+        Some(message) => message.to_owned(),
+        None => String::from_utf8_lossy(body).into_owned(),
     }
 }

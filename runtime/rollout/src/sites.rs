@@ -45,22 +45,31 @@ impl Site {
     /// The site whose own namespace this is, without its variables.
     fn of_namespace(namespace: &DynamicObject) -> Option<Self> {
         let name = sites::site_of(namespace.metadata.labels.as_ref())?;
-        let annotations = namespace.annotations();
-        let versions = |prefix: &str| {
-            let by_release = |(key, version): (&String, &String)| {
-                Some((key.strip_prefix(prefix)?.to_owned(), version.clone()))
-            };
-            annotations.iter().filter_map(by_release).collect()
-        };
+        // Other namespaces may be bound to the site by the same label.
         let is_own = sites::namespace(name) == namespace.name_any();
-        (is_own && namespace.metadata.deletion_timestamp.is_none()).then(|| Self {
+        if !is_own || namespace.metadata.deletion_timestamp.is_some() {
+            return None;
+        }
+        let annotations = namespace.annotations();
+        Some(Self {
             labels: namespace.labels().clone(),
             is_held: annotations.get(HOLD).is_some_and(|value| value != "false"),
-            pins: versions(PIN_PREFIX),
-            ahead: versions(AHEAD_PREFIX),
+            pins: versions_by_release(annotations, PIN_PREFIX),
+            ahead: versions_by_release(annotations, AHEAD_PREFIX),
             variables: Variables::new(),
         })
     }
+}
+
+/// The annotations whose keys are this prefix and the name of a Release.
+fn versions_by_release(annotations: &BTreeMap<String, String>, prefix: &str) -> BTreeMap<String, String> {
+    let mut versions = BTreeMap::new();
+    for (key, version) in annotations {
+        if let Some(release) = key.strip_prefix(prefix) {
+            versions.insert(release.to_owned(), version.clone());
+        }
+    }
+    versions
 }
 
 /// Whether a node reports that it has reached its data cap, so that its downloads wait.
@@ -78,7 +87,9 @@ pub fn trim_values(variables: &mut Variables) {
 }
 
 fn variables_of(map: &DynamicObject) -> Option<Variables> {
-    map.namespace().filter(|namespace| namespace.starts_with(sites::NAMESPACE_PREFIX))?;
+    if !map.namespace()?.starts_with(sites::NAMESPACE_PREFIX) {
+        return None;
+    }
     let mut variables = sampan_client::from_json(map.data.get("data")?).ok()?;
     trim_values(&mut variables);
     Some(variables)
@@ -96,8 +107,8 @@ impl SiteWatch {
     /// Starts the watches. They end with the last clone.
     #[must_use]
     pub fn start(client: &kube::Client) -> Self {
-        let ((to_namespaces, namespaces), (to_variables, variables)) =
-            (watch::channel(None), watch::channel(None));
+        let (to_namespaces, namespaces) = watch::channel(None);
+        let (to_variables, variables) = watch::channel(None);
         let all = |kind, plural| resource(client, ("", kind, plural), None);
         let named = format!("metadata.name={}", sites::VARIABLES);
         let watches = futures::future::join(
@@ -110,17 +121,18 @@ impl SiteWatch {
 
     /// The sites; `None` until they are listed.
     pub fn read(&mut self) -> Option<Sites> {
-        let (namespaces, variables) =
-            (self.namespaces.borrow_and_update(), self.variables.borrow_and_update());
-        let (namespaces, variables) = (namespaces.as_ref()?, variables.as_ref()?);
-        let complete = |(namespace, site): (&String, &Site)| {
+        // Both are marked as seen before either can end the call, or `changed` would return at once, again and again.
+        let namespaces = self.namespaces.borrow_and_update();
+        let variables = self.variables.borrow_and_update();
+        let namespaces = namespaces.as_ref()?;
+        let variables = variables.as_ref()?;
+        let mut all = Sites::new();
+        for (namespace, site) in namespaces {
+            let Some(name) = namespace.strip_prefix(sites::NAMESPACE_PREFIX) else { continue };
             let variables = variables.get(namespace).cloned().unwrap_or_default();
-            Some((
-                namespace.strip_prefix(sites::NAMESPACE_PREFIX)?.to_owned(),
-                Site { variables, ..site.clone() },
-            ))
-        };
-        Some(namespaces.iter().filter_map(complete).collect())
+            all.insert(name.to_owned(), Site { variables, ..site.clone() });
+        }
+        Some(all)
     }
 
     /// Waits for a change since the last [`Self::read`].

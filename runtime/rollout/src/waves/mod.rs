@@ -4,6 +4,7 @@
 //! The verdict is derived anew each time, so a rollout that has stopped goes on when its failed members succeed or are
 //! excluded, or when the threshold is lowered.
 
+mod budget;
 mod policy;
 #[cfg(test)]
 mod tests;
@@ -13,11 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use self::budget::Usage;
 use self::policy::{Budget, Limit};
 pub use self::policy::{Policy, Tally};
 
-/// The causes of so many failures are stored, each with at most so many characters.
+/// Maximum number of failures whose causes are stored. The status is one object, however many members fail.
 const MAX_CAUSES: usize = 16;
+/// Maximum length of a stored cause, in characters.
 const MAX_CAUSE_LENGTH: usize = 400;
 
 /// A site or a machine.
@@ -116,10 +119,9 @@ impl Waves {
     #[must_use]
     pub fn admits(&self, name: &str) -> bool {
         if self.stopped {
-            self.failed.contains_key(name) && !self.late.contains(name)
-        } else {
-            self.complete || (self.has(name) && !self.queued.contains(name))
+            return self.failed.contains_key(name) && !self.late.contains(name);
         }
+        self.complete || self.has_turn(name)
     }
 
     /// Whether a member counts as failed.
@@ -146,8 +148,14 @@ impl Waves {
         self.begun.len()
     }
 
+    /// Whether a wave has taken a member.
     fn has(&self, name: &str) -> bool {
         self.begun.iter().any(|wave| wave.members.contains(name))
+    }
+
+    /// Whether a wave has taken a member, and the disruption budget has let it begin.
+    fn has_turn(&self, name: &str) -> bool {
+        self.has(name) && !self.queued.contains(name)
     }
 
     /// Takes in the members' progress, and begins the next waves as far as the policy allows.
@@ -158,22 +166,7 @@ impl Waves {
             self.begun.push(Wave::default());
         }
         let verdict = loop {
-            self.total = if self.complete { self.begun.len() } else { policy.waves().max(self.begun.len()) };
-            let is_short = !self.complete && self.fill(policy, &members);
-            self.observe(policy, &members, now);
-            if let Some(why) = self.missed_threshold(policy, &members) {
-                break Verdict::Stopped(why);
-            }
-            if self.complete {
-                break if self.has_lost_all_successes(&members) {
-                    self.without_success()
-                } else {
-                    Verdict::Complete
-                };
-            }
-            if let Some(verdict) =
-                self.run_wave(policy, &members).or_else(|| self.lacks_evidence(&members, is_short))
-            {
+            if let Some(verdict) = self.advance_wave(policy, &members, now) {
                 break verdict;
             }
             if self.begun.len() < self.total {
@@ -186,18 +179,48 @@ impl Waves {
         verdict
     }
 
+    /// Advances the current wave. `None` if it has passed, which a complete rollout never returns.
+    fn advance_wave(&mut self, policy: &Policy, members: &Members<'_>, now: Timestamp) -> Option<Verdict> {
+        let mut is_short = false;
+        if self.complete {
+            self.total = self.begun.len();
+        } else {
+            // The policy may have been shortened since the waves began.
+            self.total = policy.waves().max(self.begun.len());
+            is_short = self.fill(policy, members);
+        }
+        self.observe(policy, members, now);
+        // This comes before completion, because a member may go back after the last wave has passed.
+        if let Some(why) = self.missed_threshold(policy, members) {
+            return Some(Verdict::Stopped(why));
+        }
+        if self.complete {
+            if self.has_lost_all_successes(members) {
+                return Some(self.without_success());
+            }
+            return Some(Verdict::Complete);
+        }
+        if let Some(verdict) = self.run_wave(policy, members) {
+            return Some(verdict);
+        }
+        self.lacks_evidence(members, is_short)
+    }
+
     /// Removes members that take no part any more. A wave that has passed keeps its successes.
     fn drop_absent(&mut self, members: &Members<'_>) {
-        let current = if self.complete { 0 } else { self.begun.len() };
+        let last = self.begun.len();
         for (wave, number) in self.begun.iter_mut().zip(1..) {
+            let has_passed = self.complete || number != last;
             wave.members.retain(|name| {
                 let has_failed = self.failed.contains_key(name);
-                match members.get(name.as_str()).filter(|member| member.progress != Progress::Excluded) {
+                match participant(members, name) {
+                    // It leaves its place to one that is online. Going offline does not undo a failure, though.
                     Some(member) if member.progress == Progress::Pending && !member.is_online => {
-                        has_failed || number != current
+                        has_failed || has_passed
                     }
                     Some(_) => true,
-                    None => !has_failed && number != current,
+                    // Excluding or deleting a failed member is how a user lets a stopped rollout go on.
+                    None => !has_failed && has_passed,
                 }
             });
         }
@@ -211,21 +234,33 @@ impl Waves {
     /// Fills the current wave up to its limit. Returns whether it has room for members that are offline.
     fn fill(&mut self, policy: &Policy, members: &Members<'_>) -> bool {
         let batch = policy.batch(self.begun.len().saturating_sub(1));
-        let is_selected = |member: &&Member<'_>| {
-            member.progress != Progress::Excluded && batch.selector.0.matches(member.labels)
-        };
-        let (taken, free): (Vec<&Member<'_>>, Vec<_>) = (members.values().copied().filter(is_selected))
-            .partition(|member| member.progress == Progress::Succeeded || self.has(member.name));
+        let mut taken = Vec::new();
+        let mut free = Vec::new();
+        for &member in members.values() {
+            if member.progress == Progress::Excluded || !batch.selector.0.matches(member.labels) {
+                continue;
+            }
+            if member.progress == Progress::Succeeded || self.has(member.name) {
+                taken.push(member);
+            } else {
+                free.push(member);
+            }
+        }
         let Some(wave) = self.begun.last_mut() else { return false };
+        // A silent member shows nothing about the version, so it takes up no room. `run_wave` limits their number.
         let room = match batch.limit {
             None => usize::MAX,
             Some(Limit::Count(count)) => {
                 let own = wave.members.iter().filter_map(|name| members.get(name.as_str()));
-                count.saturating_sub(own.filter(|member| !member.is_silent()).count())
+                let used = own.filter(|member| !member.is_silent()).count();
+                count.saturating_sub(used)
             }
             Some(Limit::Share(share)) => {
-                let wanted = ((taken.len() + free.len()) * share.0).div_ceil(100);
-                wanted.saturating_sub(taken.iter().filter(|member| !member.is_silent()).count())
+                let selected = taken.len() + free.len();
+                // Rounded up, so that a small share of a small fleet is not an empty wave.
+                let wanted = (selected * share.0).div_ceil(100);
+                let used = taken.iter().filter(|member| !member.is_silent()).count();
+                wanted.saturating_sub(used)
             }
         };
         let (eligible, offline): (Vec<_>, Vec<_>) = free.into_iter().partition(|member| member.is_eligible());
@@ -238,37 +273,43 @@ impl Waves {
 
     /// Records the successes and failures of the waves' members.
     fn observe(&mut self, policy: &Policy, members: &Members<'_>, now: Timestamp) {
+        let timeout = policy.timeout();
         for wave in &mut self.begun {
             wave.succeeded = 0;
-            for (name, member) in
-                wave.members.iter().filter_map(|name| Some((name, members.get(name.as_str())?)))
-            {
+            for name in &wave.members {
+                let Some(member) = members.get(name.as_str()) else { continue };
+                // The entry is put back only while the member works online, so its time limit restarts after an outage.
                 let since = self.working.remove(name).unwrap_or(now);
-                let cause = match &member.progress {
+                let mut cause = None;
+                match &member.progress {
                     Progress::Succeeded => {
                         wave.succeeded += 1;
                         self.failed.remove(name);
-                        None
                     }
-                    Progress::Failed(why) => Some(why.chars().take(MAX_CAUSE_LENGTH).collect()),
+                    Progress::Failed(why) => cause = Some(why.chars().take(MAX_CAUSE_LENGTH).collect()),
                     Progress::Working if member.is_online => {
                         self.working.insert(name.clone(), since);
-                        let is_late = sampan_clock::elapsed(since, now) > policy.timeout();
-                        is_late.then(|| {
-                            format!("its update has not ended within {}s", policy.timeout().as_secs())
-                        })
+                        if sampan_clock::elapsed(since, now) > timeout {
+                            cause = Some(format!("its update has not ended within {}s", timeout.as_secs()));
+                        }
                     }
-                    _ => None,
-                };
+                    Progress::Working | Progress::Pending | Progress::Excluded => {}
+                }
                 if !member.is_unfinished() {
                     self.late.remove(name);
-                } else if cause.is_some() && !self.failed.contains_key(name) {
+                }
+                let Some(mut cause) = cause else { continue };
+                // The first cause stays, and a member that has failed before does not become merely late.
+                if self.failed.contains_key(name) {
+                    continue;
+                }
+                if member.is_unfinished() {
                     self.late.insert(name.clone());
                 }
-                if let Some(cause) = cause {
-                    let has_room = self.failed.len() < MAX_CAUSES;
-                    self.failed.entry(name.clone()).or_insert(if has_room { cause } else { String::new() });
+                if self.failed.len() >= MAX_CAUSES {
+                    cause = String::new();
                 }
+                self.failed.insert(name.clone(), cause);
             }
             wave.failed = wave.members.iter().filter(|name| self.failed.contains_key(*name)).count();
         }
@@ -276,34 +317,41 @@ impl Waves {
 
     /// Names the first wave that cannot reach its threshold any more. One that has passed may still lose successes.
     fn missed_threshold(&self, policy: &Policy, members: &Members<'_>) -> Option<String> {
-        self.begun.iter().enumerate().find_map(|(index, wave)| {
-            let is_away = |name: &&String| {
-                let member = members.get(name.as_str());
-                !self.has_failed(name)
-                    && member.is_some_and(|member| !member.is_online && member.is_unfinished())
-            };
-            let counted = wave.members.len() - wave.members.iter().filter(is_away).count();
+        // A member that is offline without a result counts neither for the version nor against it.
+        let is_away = |name: &&String| {
+            let Some(member) = members.get(name.as_str()) else { return false };
+            !member.is_online && member.is_unfinished() && !self.has_failed(name)
+        };
+        for (index, wave) in self.begun.iter().enumerate() {
+            let away = wave.members.iter().filter(is_away).count();
+            let counted = wave.members.len() - away;
+            let may_succeed = counted.saturating_sub(wave.failed);
             let threshold = policy.threshold(index);
-            (counted.saturating_sub(wave.failed) * 100 < threshold * counted).then(|| {
-                let (place, cause) = (self.place(index + 1), self.cause(|name| wave.members.contains(name)));
-                format!("{place}: {} of {counted} failed, and {threshold}% must succeed{cause}", wave.failed)
-            })
-        })
+            if may_succeed * 100 < threshold * counted {
+                let place = self.place(index + 1);
+                let cause = self.cause(|name| wave.members.contains(name));
+                let failed = wave.failed;
+                return Some(format!(
+                    "{place}: {failed} of {counted} failed, and {threshold}% must succeed{cause}"
+                ));
+            }
+        }
+        None
     }
 
     /// Whether all that had succeeded have gone back. One that has left a wave after its success still counts.
     fn has_lost_all_successes(&self, members: &Members<'_>) -> bool {
-        let has_left = |name: &String| {
-            members.get(name.as_str()).is_none_or(|member| member.progress == Progress::Excluded)
-        };
-        !self.failed.is_empty()
-            && members.values().all(|member| member.progress != Progress::Succeeded)
-            && !self.begun.iter().flat_map(|wave| &wave.members).any(has_left)
+        if self.failed.is_empty() || count_successes(members) > 0 {
+            return false;
+        }
+        let mut names = self.begun.iter().flat_map(|wave| &wave.members);
+        names.all(|name| participant(members, name).is_some())
     }
 
     fn without_success(&self) -> Verdict {
         let place = self.place(self.begun.len());
-        Verdict::Stopped(format!("{place}: no update has succeeded{}", self.cause(|_| true)))
+        let cause = self.cause(|_| true);
+        Verdict::Stopped(format!("{place}: no update has succeeded{cause}"))
     }
 
     fn place(&self, number: usize) -> String {
@@ -312,33 +360,39 @@ impl Waves {
 
     /// One of the recorded causes, as the end of a message.
     fn cause(&self, is_wanted: impl Fn(&String) -> bool) -> String {
-        let found =
-            self.failed.iter().filter(|(name, _)| is_wanted(name)).min_by_key(|(_, why)| why.is_empty());
-        found
-            .map(|(name, why)| format!(" ({})", format!("{name}: {why}").trim_end_matches([':', ' '])))
-            .unwrap_or_default()
+        let wanted = self.failed.iter().filter(|(name, _)| is_wanted(name));
+        // Failures beyond `MAX_CAUSES` have no cause, and are named only if no other has one.
+        let Some((name, why)) = wanted.min_by_key(|(_, why)| why.is_empty()) else { return String::new() };
+        let cause = format!("{name}: {why}");
+        format!(" ({})", cause.trim_end_matches([':', ' ']))
     }
 
     /// Gives members of the current wave their turn. `None` if the wave has ended.
     fn run_wave(&mut self, policy: &Policy, members: &Members<'_>) -> Option<Verdict> {
         let place = self.place(self.begun.len());
-        let successes = members.values().filter(|member| member.progress == Progress::Succeeded).count();
+        let successes = count_successes(members);
         let silent = members.values().filter(|member| member.is_silent() && self.has(member.name)).count();
-        // A version that cuts links must not reach the whole fleet.
+        // A version that cuts links must not reach the whole fleet. One silent member may be a coincidence.
         if silent > successes + 1 {
             return Some(Verdict::Running(format!(
                 "{place}: {silent} have gone offline during their update"
             )));
         }
-        // If no canary has succeeded, because all are offline, one member of this wave takes their place.
+
         let canary = Budget { max_unavailable: Some(1), ..Budget::default() };
-        let needs_canary = successes == 0 && self.begun.len() > 1;
-        let budgets: Vec<&Budget> =
-            policy.disruption_budget.iter().chain(needs_canary.then_some(&canary)).collect();
+        let mut budgets: Vec<&Budget> = policy.disruption_budget.iter().collect();
+        if successes == 0 && self.begun.len() > 1 {
+            // No canary has succeeded, because all are offline. One member of this wave takes their place.
+            budgets.push(&canary);
+        }
         self.admit(&budgets, members);
+
         let wave = self.begun.last()?;
         let own = wave.members.iter().filter_map(|name| members.get(name.as_str()));
         let open: Vec<_> = own.filter(|member| self.is_open(member)).collect();
+        if open.is_empty() {
+            return None;
+        }
         let obstacle =
             if open.iter().all(|member| !member.is_window_open && member.progress == Progress::Pending) {
                 ", and the others wait for their windows"
@@ -348,7 +402,7 @@ impl Waves {
                 ""
             };
         let message = format!("{place}: {} of {} updated{obstacle}", wave.succeeded, wave.members.len());
-        (!open.is_empty()).then_some(Verdict::Running(message))
+        Some(Verdict::Running(message))
     }
 
     /// Whether a member's wave waits for it.
@@ -356,24 +410,22 @@ impl Waves {
         member.is_online && member.is_unfinished() && !self.has_failed(member.name)
     }
 
-    /// Lets queued members begin. A limited turn goes only to one whose window is open, and which can therefore use it.
+    /// Lets queued members begin.
     fn admit(&mut self, budgets: &[&Budget], members: &Members<'_>) {
-        let mut usages: Vec<Usage<'_>> =
-            budgets.iter().map(|budget| Usage { budget, groups: BTreeMap::new() }).collect();
+        let mut usage = Usage::new(budgets);
         for member in members.values().filter(|member| member.is_online) {
-            let is_busy = self.is_open(member) && self.has(member.name) && !self.queued.contains(member.name);
-            for usage in &mut usages {
-                let group = usage.group(member);
-                group.online += 1;
-                group.busy += usize::from(is_busy);
+            usage.count_online(member);
+            if self.is_open(member) && self.has_turn(member.name) {
+                usage.count_busy(member);
             }
         }
         for name in std::mem::take(&mut self.queued) {
-            let Some(member) = members.get(name.as_str()).filter(|member| self.is_open(member)) else {
+            let Some(member) = members.get(name.as_str()) else { continue };
+            if !self.is_open(member) {
                 continue;
-            };
-            if usages.iter_mut().all(|usage| member.is_window_open && usage.allows(member)) {
-                usages.iter_mut().for_each(|usage| usage.group(member).busy += 1);
+            }
+            if usage.allows(member) {
+                usage.count_busy(member);
             } else {
                 self.queued.insert(name);
             }
@@ -388,42 +440,27 @@ impl Waves {
             return None;
         }
         let place = self.place(self.begun.len());
-        let has_success = members.values().any(|member| member.progress == Progress::Succeeded);
-        let offline = members.values().filter(|member| !member.is_online).count();
-        if !has_success && !self.failed.is_empty() {
-            Some(self.without_success())
-        } else if !has_success {
-            Some(Verdict::Running(format!("{place}: none that may be updated is online")))
-        } else {
-            let is_outage = is_short && !is_last && offline * 2 > members.len();
-            is_outage.then(|| Verdict::Running(format!("{place}: most are offline")))
+        if count_successes(members) == 0 {
+            if !self.failed.is_empty() {
+                return Some(self.without_success());
+            }
+            return Some(Verdict::Running(format!("{place}: none that may be updated is online")));
         }
+        // A few members are always offline, and must not hold up the rest. A majority is an outage.
+        let offline = members.values().filter(|member| !member.is_online).count();
+        if is_short && !is_last && offline * 2 > members.len() {
+            return Some(Verdict::Running(format!("{place}: most are offline")));
+        }
+        None
     }
 }
 
-/// How much of a disruption budget is used.
-struct Usage<'a> {
-    budget: &'a Budget,
-    /// By the values of the budget's labels.
-    groups: BTreeMap<Vec<Option<String>>, Group>,
+/// The member with this name, unless it is gone or excluded.
+fn participant<'a>(members: &Members<'a>, name: &str) -> Option<&'a Member<'a>> {
+    members.get(name).copied().filter(|member| member.progress != Progress::Excluded)
 }
 
-#[derive(Default)]
-struct Group {
-    online: usize,
-    /// How many of those have their turn.
-    busy: usize,
-}
-
-impl Usage<'_> {
-    fn group(&mut self, member: &Member<'_>) -> &mut Group {
-        let values = self.budget.group_by.iter().map(|key| member.labels.get(key).cloned());
-        self.groups.entry(values.collect()).or_default()
-    }
-
-    fn allows(&mut self, member: &Member<'_>) -> bool {
-        let (budget, group) = (self.budget, self.group(member));
-        budget.max_unavailable.is_none_or(|most| group.busy < most)
-            && group.online.saturating_sub(group.busy) > budget.min_available
-    }
+/// The number of members that run the version, whether a wave has taken them or not.
+fn count_successes(members: &Members<'_>) -> usize {
+    members.values().filter(|member| member.progress == Progress::Succeeded).count()
 }

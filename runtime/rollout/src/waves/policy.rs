@@ -10,6 +10,8 @@ use crate::duration::{SpecDuration, duration};
 
 /// The share of a wave that must succeed, if a policy names none.
 const DEFAULT_THRESHOLD: Percent = Percent(90);
+/// The time limit of a member's update, if a policy names none.
+const DEFAULT_TIMEOUT_SECONDS: u64 = 24 * 3600;
 
 /// How a rollout is divided into waves, and when it stops.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -86,7 +88,8 @@ impl TryFrom<String> for Percent {
     type Error = std::num::ParseIntError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.trim_end_matches('%').parse::<usize>().map(|percent| Self(percent.min(100)))
+        let percent: usize = text.trim_end_matches('%').parse()?;
+        Ok(Self(percent.min(100)))
     }
 }
 
@@ -102,6 +105,7 @@ impl Policy {
         self.device_selection.sequence.len() + 1
     }
 
+    /// What a wave takes. The implied last one takes all that are left.
     pub(super) fn batch(&self, index: usize) -> Batch {
         self.device_selection.sequence.get(index).cloned().unwrap_or_default()
     }
@@ -118,13 +122,13 @@ impl Policy {
     pub fn accepts_replaced(&self, tally: Tally) -> bool {
         let threshold = self.threshold(self.waves() - 1);
         let budget = self.disruption_budget.as_ref().and_then(|budget| budget.max_unavailable);
-        tally.succeeded > 0
-            && tally.succeeded * 100 >= threshold * (tally.succeeded + tally.failed)
-            && tally.succeeded >= tally.behind
-            && budget.is_none_or(|most| tally.behind_and_online <= most)
+        let tried = tally.succeeded + tally.failed;
+        let meets_threshold = tally.succeeded > 0 && tally.succeeded * 100 >= threshold * tried;
+        let fits_budget = budget.is_none_or(|most| tally.behind_and_online <= most);
+        meets_threshold && tally.succeeded >= tally.behind && fits_budget
     }
 
     pub(super) fn timeout(&self) -> Duration {
-        duration(self.default_update_timeout, 24 * 3600)
+        duration(self.default_update_timeout, DEFAULT_TIMEOUT_SECONDS)
     }
 }

@@ -40,7 +40,9 @@ impl Fleet {
     }
 
     fn change(&mut self, names: &str, change: impl Fn(&mut Unit)) {
-        names.chars().for_each(|name| change(self.units.get_mut(&name.to_string()).unwrap()));
+        for name in names.chars() {
+            change(self.units.get_mut(&name.to_string()).unwrap());
+        }
     }
 
     fn label(&mut self, names: &str, key: &str, value: &str) {
@@ -66,7 +68,9 @@ impl Fleet {
         }));
         let verdict = self.waves.advance(&self.policy, &members, self.now);
         let mut again = self.waves.clone();
-        assert_eq!((again.advance(&self.policy, &members, self.now), &again), (verdict.clone(), &self.waves));
+        // A decision that is repeated changes nothing.
+        assert_eq!(again.advance(&self.policy, &members, self.now), verdict);
+        assert_eq!(again, self.waves);
         verdict
     }
 
