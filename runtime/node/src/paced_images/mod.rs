@@ -3,6 +3,10 @@
 //!
 //! Each refusal costs the link a status and events. So a refusal comes at once only the first time; later, the call waits
 //! longer and longer for the obstacle to pass.
+//!
+//! The cases are in [`decide`]. This module observes the meter and the images, and carries the decisions out.
+
+mod decide;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,17 +19,18 @@ use sampan_images::Digest;
 use sampan_meter::{Meter, Policy, Use};
 use tokio::time::Instant;
 
+use self::decide::{AfterFailure, Failure, Obstacle, WhileBlocked};
+
 const HOUR: Duration = Duration::from_secs(3600);
 /// The pauses between failed pulls of one image.
 const PULLS: Policy = Policy::doubling(Duration::from_secs(10), HOUR);
-/// How long a call waits before it is refused.
+/// How long a call waits before it is refused. After a restart the first refusal is quick again, so that the pod's status
+/// gives the reason.
 const REFUSALS: Policy = Policy { growth: 400, ..Policy::doubling(Duration::from_secs(1), HOUR).in_memory() };
 /// How often a waiting call checks whether it may go on.
 const POLL: Duration = Duration::from_secs(5);
-/// The handler of the Linux runtime's images.
-const LINUX: &str = "oci";
 
-/// See the module.
+/// An image service that paces the pulls of another one, and counts those of Linux images.
 #[derive(Clone)]
 pub(crate) struct PacedImages {
     inner: Arc<dyn ImageService>,
@@ -33,62 +38,99 @@ pub(crate) struct PacedImages {
     volumes: Option<Arc<dyn ImageVolumes>>,
     meter: Meter,
     /// The ID of the Linux image that was counted last: pods that share a pull count it once.
-    counted: Arc<Mutex<String>>,
+    last_counted: Arc<Mutex<String>>,
+}
+
+/// The keys of one pull's two back-offs in the meter.
+struct BackoffKeys {
+    /// For [`PULLS`]. It is stored on disk, so its form must stay.
+    pulls: String,
+    /// For [`REFUSALS`].
+    refusals: String,
+}
+
+impl BackoffKeys {
+    fn new(reference: &str, credentials: &[PullCredentials]) -> Self {
+        // The credentials are part of the key, so that corrected ones are tried at once.
+        let digest = Digest::of(format!("{credentials:?}").as_bytes());
+        let pulls = format!("pull {reference} {}", digest.hex());
+        let refusals = format!("refusal of {pulls}");
+        Self { pulls, refusals }
+    }
 }
 
 impl PacedImages {
     pub(crate) fn new(inner: Arc<dyn ImageService>, meter: Meter) -> Self {
-        Self { inner, volumes: None, meter, counted: Arc::default() }
+        Self { inner, volumes: None, meter, last_counted: Arc::default() }
     }
 
-    /// Why an image must not be pulled now. At the cap the node's copy may be used, as without a registry.
-    fn obstacle(&self, reference: &str, key: &str) -> Option<ImageError> {
-        let name = reference.to_owned();
-        if let Err(wait) = self.meter.allowance() {
-            return Some(ImageError::Unreachable { name, why: wait.to_string() });
-        }
-        let pause = self.meter.retries().remaining(key);
-        let seconds = pause.as_secs() + 1;
-        let why =
-            format!("earlier pulls have failed; to spare the data plan, the next begins in {seconds} s");
-        (!pause.is_zero()).then_some(ImageError::Pull { name, why })
+    fn obstacle(&self, keys: &BackoffKeys) -> Option<Obstacle> {
+        let allowance = self.meter.allowance();
+        let pause = self.meter.retries().remaining(&keys.pulls);
+        decide::obstacle(allowance, pause)
+    }
+
+    fn downloaded_bytes(&self) -> u64 {
+        self.meter.used().of(Use::Downloads)
     }
 
     /// Waits for a while until the image may be pulled. Returns the image if it needs no pull.
-    async fn wait_for_turn(&self, reference: &str, key: &str) -> Result<Option<ImageInfo>, ImageError> {
-        let (refusals, mut deadline) = (format!("refusal of {key}"), None);
-        while let Some(obstacle) = self.obstacle(reference, key) {
-            match self.inner.status(reference).await? {
-                Some(imported) if imported.pinned => return Ok(Some(imported)),
-                Some(_) if matches!(obstacle, ImageError::Unreachable { .. }) => return Err(obstacle),
-                _ => {}
+    async fn wait_for_turn(
+        &self,
+        reference: &str,
+        keys: &BackoffKeys,
+    ) -> Result<Option<ImageInfo>, ImageError> {
+        let mut deadline = None;
+        while let Some(obstacle) = self.obstacle(keys) {
+            // The copy is looked up each time, because the image may be imported meanwhile.
+            let copy = self.inner.status(reference).await?;
+            match decide::while_blocked(&obstacle, copy.as_ref()) {
+                WhileBlocked::UseCopy => return Ok(copy),
+                WhileBlocked::Refuse => return Err(obstacle.into_error(reference)),
+                WhileBlocked::Wait => {}
             }
             let now = Instant::now();
-            let until =
-                *deadline.get_or_insert_with(|| now + self.meter.retries().failed(&refusals, REFUSALS));
+            // A call counts as one refusal, however often it polls.
+            let until = *deadline.get_or_insert_with(|| {
+                let wait = self.meter.retries().failed(&keys.refusals, REFUSALS);
+                now + wait
+            });
             if until <= now {
-                return Err(obstacle);
+                return Err(obstacle.into_error(reference));
             }
             tokio::time::sleep_until(until.min(now + POLL)).await;
         }
         Ok(None)
     }
 
-    /// Another program pulls Linux images, so only their size is known.
+    /// Pulls an image, and adds it to the meter if its download has not passed through that.
     async fn pull_and_count(
         &self,
         reference: &str,
         credentials: &[PullCredentials],
     ) -> Result<ImageInfo, ImageError> {
-        let held = self.inner.status(reference).await.ok().flatten().map(|held| held.id);
+        // A failed lookup must not prevent the pull; the image then counts as new.
+        let previous = self.inner.status(reference).await.unwrap_or_default();
         let image = self.inner.pull(reference, credentials).await?;
-        if image.handler == LINUX
-            && held.as_ref() != Some(&image.id)
-            && std::mem::replace(&mut *self.counted.lock(), image.id.clone()) != image.id
-        {
+        let mut last_counted = self.last_counted.lock();
+        if decide::must_count(&image, previous.as_ref(), &last_counted) {
+            last_counted.clone_from(&image.id);
+            drop(last_counted);
             self.meter.record(Use::Downloads, image.size_bytes);
         }
         Ok(image)
+    }
+
+    /// Begins or lengthens the pause before the next pull, if this failure calls for that.
+    async fn record_failure(&self, reference: &str, keys: &BackoffKeys, failure: Failure) {
+        let must_back_off = match decide::after_failure(failure) {
+            AfterFailure::Nothing => false,
+            AfterFailure::BackOff => true,
+            AfterFailure::BackOffWithoutCopy => !matches!(self.inner.status(reference).await, Ok(Some(_))),
+        };
+        if must_back_off {
+            self.meter.retries().failed(&keys.pulls, PULLS);
+        }
     }
 }
 
@@ -102,22 +144,25 @@ impl ImageService for PacedImages {
         if !self.meter.is_frugal() {
             return self.pull_and_count(reference, credentials).await;
         }
-        // Corrected credentials are tried at once.
-        let key = format!("pull {reference} {}", Digest::of(format!("{credentials:?}").as_bytes()).hex());
-        if let Some(imported) = self.wait_for_turn(reference, &key).await? {
-            return Ok(imported);
+        let keys = BackoffKeys::new(reference, credentials);
+        if let Some(pinned) = self.wait_for_turn(reference, &keys).await? {
+            return Ok(pinned);
         }
-        let (retries, before) = (self.meter.retries(), self.meter.used().of(Use::Downloads));
+        let bytes_before = self.downloaded_bytes();
         let pulled = self.pull_and_count(reference, credentials).await;
         match &pulled {
-            Ok(_) => [format!("refusal of {key}"), key].iter().for_each(|key| retries.succeeded(key)),
-            // An outage costs nothing, and must not delay the pull after its end.
-            Err(ImageError::Unreachable { .. }) if self.meter.used().of(Use::Downloads) == before => {}
-            // The cap has broken it off, a pod that shares the pull has recorded it, or the pod starts from the copy.
-            Err(_) if self.obstacle(reference, &key).is_some() => {}
-            Err(ImageError::Unreachable { .. })
-                if matches!(self.inner.status(reference).await, Ok(Some(_))) => {}
-            Err(_) => drop(retries.failed(&key, PULLS)),
+            Ok(_) => {
+                self.meter.retries().succeeded(&keys.refusals);
+                self.meter.retries().succeeded(&keys.pulls);
+            }
+            Err(error) => {
+                let failure = Failure {
+                    is_unreachable: matches!(error, ImageError::Unreachable { .. }),
+                    has_cost_bytes: self.downloaded_bytes() != bytes_before,
+                    is_blocked: self.obstacle(&keys).is_some(),
+                };
+                self.record_failure(reference, &keys, failure).await;
+            }
         }
         pulled
     }
@@ -147,7 +192,8 @@ impl ImageService for PacedImages {
     }
 
     fn of_handler(&self, handler: &str) -> Option<Arc<dyn ImageService>> {
-        Some(Arc::new(Self { inner: self.inner.of_handler(handler)?, ..self.clone() }))
+        let inner = self.inner.of_handler(handler)?;
+        Some(Arc::new(Self { inner, ..self.clone() }))
     }
 
     fn volumes(&self) -> Option<Arc<dyn ImageVolumes>> {
@@ -175,14 +221,16 @@ mod tests {
     }
 
     fn images() -> (PacedImages, Arc<FakeImages>, Meter) {
-        let (fake, meter) = (Arc::new(FakeImages::default()), Meter::default());
+        let fake = Arc::new(FakeImages::default());
+        let meter = Meter::default();
         meter.set_annotated(capped(1000));
         (PacedImages::new(fake.clone(), meter.clone()), fake, meter)
     }
 
     #[tokio::test(start_paused = true)]
     async fn at_the_cap_a_pull_says_why_and_then_waits_until_the_cap_is_raised() {
-        let ((images, fake, meter), begun) = (images(), Instant::now());
+        let (images, fake, meter) = images();
+        let begun = Instant::now();
         meter.record(Use::Telemetry, 1000);
         assert!(matches!(images.pull("there:1", &[]).await, Err(ImageError::Unreachable { .. })));
         let error = images.pull("absent:1", &[]).await.unwrap_err().to_string();
@@ -202,10 +250,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_image_that_always_fails_is_tried_about_hourly_and_an_outage_delays_nothing() {
-        let ((images, _, _), begun, mut attempts) = (images(), Instant::now(), 0);
+        let (images, _, _) = images();
+        let begun = Instant::now();
+        let mut attempts = 0;
         while begun.elapsed() < 24 * HOUR {
             let error = images.pull("missing:1", &[]).await.unwrap_err().to_string();
-            attempts += u32::from(error.contains("no such image"));
+            if error.contains("no such image") {
+                attempts += 1;
+            }
         }
         assert!((24..=60).contains(&attempts), "{attempts}");
         let begun = Instant::now();
