@@ -156,7 +156,7 @@ async fn authorize(authorizer: &dyn Authorizer, user: &UserInfo, check: &AccessC
     };
     match authorizer.authorize(user, &attributes).await {
         Decision::Allow(reason) => AccessDecision { allowed: true, reason },
-        Decision::Deny(reason) => AccessDecision { allowed: false, reason },
+        Decision::Deny(reason) | Decision::Unavailable(reason) => AccessDecision { allowed: false, reason },
         Decision::NoOpinion => AccessDecision::default(),
     }
 }

@@ -44,6 +44,8 @@ pub enum Decision {
     NoOpinion,
     /// Refused, and why: the text is for the user.
     Deny(String),
+    /// Refused for now, and why: what the decision depends on cannot be read. The same request may be allowed in a moment.
+    Unavailable(String),
 }
 
 /// Decides what users may do.

@@ -20,7 +20,7 @@ pub use user::{KEY_EXTRA, UserInfo};
 
 pub(crate) use authorizer::{EXTENSION_ROOT, JOIN_PATHS, PUBLIC_PATHS, at_or_below};
 pub(crate) use bootstrap::{BootstrapTokenError, bootstrap_user, parts as bootstrap_parts};
-pub(crate) use node::{NodeAuthorizer, SITE_UNKNOWN};
+pub(crate) use node::NodeAuthorizer;
 pub(crate) use revocation::refusal;
 pub(crate) use token_user::{ServiceAccountTokenError, token_user};
 pub(crate) use tokens::{Binding, Claims, KubernetesClaims, TokenAuthority};

@@ -28,9 +28,6 @@ const DNS: (&str, &str) = ("kube-system", "coredns-custom");
 /// The same for the ConfigMap with the ranges of pod addresses.
 const POD_CIDRS: (&str, &str) = ("kube-system", "sampan-pod-cidrs");
 
-/// The end of a refusal that will pass, for example when the watch cache has been reloaded.
-pub(crate) const SITE_UNKNOWN: &str = "its site cannot be determined at the moment";
-
 /// Where pods are kept.
 const PODS: &str = "core/pods";
 
@@ -81,6 +78,26 @@ enum Rule<'a> {
     Refused(&'static str),
     /// Not among the requests that nodes make.
     Strange,
+}
+
+/// Why a node's request is not allowed.
+#[derive(Clone, Copy, Debug)]
+enum Refusal {
+    /// The node may not do this, and why.
+    Denied(&'static str),
+    /// The node's site cannot be read. That passes, for example when the watch cache has been reloaded.
+    SiteUnknown,
+}
+
+impl Refusal {
+    fn into_decision(self, node: &str) -> Decision {
+        match self {
+            Self::Denied(why) => Decision::Deny(format!("node {node:?}: {why}")),
+            Self::SiteUnknown => {
+                Decision::Unavailable(format!("node {node:?}: its site cannot be determined at the moment"))
+            }
+        }
+    }
 }
 
 /// The rule for a node's request. Pure.
@@ -167,14 +184,14 @@ impl NodeAuthorizer {
     }
 
     /// The scope of a node's site; `None` for a central node.
-    async fn scope(&self, node: &str) -> Result<Option<Arc<Scope>>, &'static str> {
+    async fn scope(&self, node: &str) -> Result<Option<Arc<Scope>>, Refusal> {
         let access = self.caches.access(node).await;
-        access.map(|access| access.scope).map_err(|_| SITE_UNKNOWN)
+        access.map(|access| access.scope).map_err(|_| Refusal::SiteUnknown)
     }
 
     /// Refuses a site's node a write to another Node or to another node's pod. Admission would refuse it too, but a patch
     /// is applied before that, and whether it fails tells what the object contains.
-    async fn check_write(&self, node: &str, attributes: &Attributes<'_>) -> Result<(), &'static str> {
+    async fn check_write(&self, node: &str, attributes: &Attributes<'_>) -> Result<(), Refusal> {
         let Attributes::Resource {
             verb: "update" | "patch" | "delete",
             group: "",
@@ -196,7 +213,7 @@ impl NodeAuthorizer {
             _ => false,
         };
         if is_foreign && self.scope(node).await?.is_some() {
-            return Err("can only change its own Node and pods");
+            return Err(Refusal::Denied("can only change its own Node and pods"));
         }
         Ok(())
     }
@@ -233,14 +250,14 @@ impl NodeAuthorizer {
         })
     }
 
-    async fn is_allowed(&self, node: &str, rule: Rule<'_>) -> Result<(), &'static str> {
+    async fn is_allowed(&self, node: &str, rule: Rule<'_>) -> Result<(), Refusal> {
         let on_node = |pods: &Cacher, pod: &crate::cacher::Object| {
             pod.field(pods.strategy(), "spec.nodeName") == Some(node)
         };
         let (holds, why) = match rule {
             Rule::Allowed => return Ok(()),
-            Rule::Refused(why) => return Err(why),
-            Rule::Strange => return Err("nodes are not allowed to make this request"),
+            Rule::Refused(why) => return Err(Refusal::Denied(why)),
+            Rule::Strange => return Err(Refusal::Denied("nodes are not allowed to make this request")),
             Rule::Named { plural, namespace, name } => {
                 let found = |pods: &Cacher| {
                     pods.any_in(namespace, |pod| pod.refers_to(plural, name) && on_node(pods, pod))
@@ -278,7 +295,7 @@ impl NodeAuthorizer {
                 (self.holds(found).await, "this node has no such pod")
             }
         };
-        if holds { Ok(()) } else { Err(why) }
+        if holds { Ok(()) } else { Err(Refusal::Denied(why)) }
     }
 }
 
@@ -292,7 +309,7 @@ impl Authorizer for NodeAuthorizer {
         }
         match self.is_allowed(node, rule).await.and(self.check_write(node, attributes).await) {
             Ok(()) => Decision::Allow("a node's own business".into()),
-            Err(why) => Decision::Deny(format!("node {node:?}: {why}")),
+            Err(refusal) => refusal.into_decision(node),
         }
     }
 
@@ -359,6 +376,14 @@ mod tests {
         assert_eq!(ask(["watch", "", "persistentvolumes", "", "v", "metadata.name=v"]), Rule::Volume("v"));
         assert_eq!(ask(["get", "", "namespaces", "ns", "ns", ""]), Rule::Inhabited("ns"));
         assert_eq!(ask(["get", "", "pods", "ns", "p", ""]), Rule::Own { namespace: "ns", name: "p" });
+    }
+
+    #[test]
+    fn only_an_unknown_site_is_a_refusal_that_passes() {
+        let unavailable =
+            Decision::Unavailable("node \"n1\": its site cannot be determined at the moment".into());
+        assert_eq!(Refusal::SiteUnknown.into_decision("n1"), unavailable);
+        assert_eq!(Refusal::Denied("no").into_decision("n1"), Decision::Deny("node \"n1\": no".into()));
     }
 
     #[test]

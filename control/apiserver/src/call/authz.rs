@@ -3,7 +3,7 @@
 use sampan_api::field::go_quote;
 use sampan_api::status::{Status, StatusDetails};
 
-use crate::auth::{Attributes, Decision, SITE_UNKNOWN, UserInfo};
+use crate::auth::{Attributes, Decision, UserInfo};
 use crate::call::Call;
 use crate::request::RequestInfo;
 
@@ -23,21 +23,23 @@ pub(crate) async fn may(call: &Call, info: &RequestInfo) -> Result<(), Status> {
     } else {
         Attributes::Path { verb: &info.verb, path: &info.path }
     };
-    match call.state.authorizer.authorize(&call.user, &attributes).await {
-        Decision::Allow(_) => Ok(()),
-        Decision::NoOpinion => Err(forbidden(&call.user, info)),
-        Decision::Deny(why) => Err(denied(&call.user, info, &why)),
-    }
+    let decision = call.state.authorizer.authorize(&call.user, &attributes).await;
+    enforce(decision, &call.user, info)
 }
 
-/// 403 with an authorizer's reason; 503 for a node that may be allowed in a moment, so that it tries again.
-fn denied(user: &UserInfo, info: &RequestInfo, why: &str) -> Status {
-    if why.ends_with(SITE_UNKNOWN) {
-        return Status::unavailable(why);
+/// Turns a refusal into the response for the user.
+fn enforce(decision: Decision, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
+    match decision {
+        Decision::Allow(_) => Ok(()),
+        Decision::NoOpinion => Err(forbidden(user, info)),
+        Decision::Deny(why) => {
+            let mut status = forbidden(user, info);
+            status.message = format!("{}: {why}", status.message);
+            Err(status)
+        }
+        // A client tries again after 503, and takes 403 as final.
+        Decision::Unavailable(why) => Err(Status::unavailable(why)),
     }
-    let mut status = forbidden(user, info);
-    status.message = format!("{}: {why}", status.message);
-    status
 }
 
 /// 403 in Kubernetes' words.
@@ -80,10 +82,14 @@ mod tests {
     use crate::request::Query;
 
     #[test]
-    fn a_node_whose_site_is_unknown_for_a_moment_is_not_forbidden() {
+    fn the_kind_of_a_refusal_decides_its_code_whatever_its_message() {
         let info = RequestInfo::parse(&Method::GET, "/api/v1/namespaces/a/secrets/b", &Query::default());
-        for (why, code) in [(SITE_UNKNOWN, 503), ("no pod of this node refers to this object", 403)] {
-            assert_eq!(denied(&UserInfo::node("n1"), &info, &format!("node \"n1\": {why}")).code, code);
+        let why = "node \"n1\": its site cannot be determined at the moment";
+        for (decision, code) in [(Decision::Unavailable(why.into()), 503), (Decision::Deny(why.into()), 403)]
+        {
+            let status = enforce(decision, &UserInfo::node("n1"), &info).unwrap_err();
+            assert_eq!(status.code, code);
+            assert!(status.message.ends_with(why), "{}", status.message);
         }
     }
 

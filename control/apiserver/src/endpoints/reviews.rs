@@ -109,7 +109,9 @@ async fn access(call: &Call, resource: &Resource, review: &Value, user: UserInfo
     Ok(match call.state.authorizer.authorize(&user, &attributes).await {
         Decision::Allow(why) => json!({"allowed": true, "reason": why}),
         Decision::NoOpinion => json!({"allowed": false}),
-        Decision::Deny(why) => json!({"allowed": false, "denied": true, "reason": why}),
+        Decision::Deny(why) | Decision::Unavailable(why) => {
+            json!({"allowed": false, "denied": true, "reason": why})
+        }
     })
 }
 
