@@ -84,6 +84,19 @@ pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
+/// Whether a pod's status tells of a container that has ended. Its message may then quote the container's output.
+pub(crate) fn has_terminated_container(pod: &Value) -> bool {
+    // At any depth, so that no list of containers is missed, and neither `state` nor `lastState`.
+    fn has_state(value: &Value) -> bool {
+        match value {
+            Value::Object(members) => members.contains_key("terminated") || members.values().any(has_state),
+            Value::Array(items) => items.iter().any(has_state),
+            _ => false,
+        }
+    }
+    pod.get("status").is_some_and(has_state)
+}
+
 fn strings<'a>(object: &'a Value, field: &str) -> Vec<&'a str> {
     match object.get(field) {
         Some(Value::Object(members)) => members.values().filter_map(Value::as_str).collect(),
@@ -206,5 +219,16 @@ mod tests {
         let mut given = object("x", "/health?k=x");
         redact(&mut given, Messages::Redacted);
         assert_eq!(given, object(REDACTED, "/health"));
+    }
+
+    #[test]
+    fn a_terminated_container_is_found_by_its_state_and_not_by_its_name() {
+        for (status, expected) in [
+            (json!({"containerStatuses": [{"state": {"terminated": {}}}]}), true),
+            (json!({"initContainerStatuses": [{"lastState": {"terminated": {}}}]}), true),
+            (json!({"containerStatuses": [{"name": "terminated"}]}), false),
+        ] {
+            assert_eq!(has_terminated_container(&json!({"status": status})), expected);
+        }
     }
 }

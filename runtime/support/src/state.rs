@@ -144,9 +144,7 @@ pub(crate) fn write(
                     );
                     let is_unsafe = kind.resource.plural == "pods"
                         && coverage.obstacle(&pod).is_some()
-                        && object
-                            .get("status")
-                            .is_some_and(|status| status.to_string().contains("\"terminated\""));
+                        && objects::has_terminated_container(&object);
                     objects::redact(
                         &mut object,
                         if is_unsafe { Messages::Redacted } else { coverage.messages() },
