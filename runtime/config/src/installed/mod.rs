@@ -21,6 +21,7 @@ use crate::args::ServiceRole;
 use crate::config_file;
 pub use config_file::CONFIG_FILE;
 pub use definition::assignment;
+pub use systemd::{UNIT_DIRECTORIES, mount_unit_name};
 pub use words::option_value;
 
 /// The unit that `sampan install` writes for systemd.

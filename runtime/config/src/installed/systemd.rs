@@ -1,13 +1,15 @@
-//! Reads the service's unit and its drop-in files. It does not ask systemd, which need not run.
+//! Reads the service's unit and its drop-in files, and knows where systemd keeps units and how it names them. It does not
+//! ask systemd, which need not run.
 
 use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use super::definition::{Definition, Files};
 use super::words::{self, Quoting};
 
 /// The directories of units. A file hides those of the same name in later directories.
-const DIRECTORIES: [&str; 5] = [
+pub const UNIT_DIRECTORIES: [&str; 5] = [
     "/etc/systemd/system",
     "/run/systemd/system",
     "/usr/local/lib/systemd/system",
@@ -25,9 +27,30 @@ const SPECIFIERS: [(char, &str); 7] = [
     ('t', "/run"),
 ];
 
+/// The name of the unit for an absolute mount point, as `systemd-escape --path --suffix=mount` makes it.
+#[must_use]
+pub fn mount_unit_name(point: &Path) -> String {
+    let mut name = String::new();
+    for component in point.components().skip(1) {
+        if !name.is_empty() {
+            name.push('-');
+        }
+        for &byte in component.as_os_str().as_encoded_bytes() {
+            let is_leading_dot = byte == b'.' && name.is_empty();
+            if (byte.is_ascii_alphanumeric() || b":_.".contains(&byte)) && !is_leading_dot {
+                name.push(char::from(byte));
+            } else {
+                // Writing to a String cannot fail.
+                let _ = write!(name, "\\x{byte:02x}");
+            }
+        }
+    }
+    name + ".mount"
+}
+
 /// `None` if there is no unit.
 pub(super) fn read(files: &Files<'_>) -> Option<Definition> {
-    let (file, unit) = DIRECTORIES.iter().find_map(|directory| {
+    let (file, unit) = UNIT_DIRECTORIES.iter().find_map(|directory| {
         let path = Path::new(directory).join("sampan.service");
         let text = files.read(&path).ok()?;
         Some((path, text))
@@ -72,7 +95,7 @@ pub(super) fn read(files: &Files<'_>) -> Option<Definition> {
 /// The drop-in files in the order in which they apply, which is that of their names.
 fn drop_ins(files: &Files<'_>) -> Vec<PathBuf> {
     let mut by_name = BTreeMap::new();
-    for directory in DIRECTORIES {
+    for directory in UNIT_DIRECTORIES {
         let directory = Path::new(directory).join("sampan.service.d");
         let Ok(entries) = std::fs::read_dir(files.locate(&directory)) else { continue };
         for entry in entries.flatten() {
@@ -119,4 +142,20 @@ fn replace_specifiers(value: &str) -> String {
         rest = after;
     }
     text + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_points_unit_has_its_escaped_name() {
+        for (point, name) in [
+            ("/mnt/my-disk.1", r"mnt-my\x2ddisk.1.mount"),
+            ("/.a/.b", r"\x2ea-.b.mount"),
+            ("/mnt//ssd/", "mnt-ssd.mount"),
+        ] {
+            assert_eq!(mount_unit_name(Path::new(point)), name);
+        }
+    }
 }

@@ -16,6 +16,7 @@ use crate::stop::Stop;
 use crate::supervisor::Supervisor;
 use crate::{standalone, start_record};
 use sampan_base::error::{CommandError, WithContext};
+use sampan_config::installed::{UNIT_DIRECTORIES, mount_unit_name};
 use sampan_config::settings::NodeSettings;
 
 /// How often the mounts are read while one is missing.
@@ -25,7 +26,6 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The variable with the seconds after which a service that lacks a mount ends. systemd tries a failed mount again only
 /// when it starts a unit that wants it, so such a unit sets this.
 pub const RETRY_VARIABLE: &str = "SAMPAN_MOUNT_RETRY_SECONDS";
-const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 /// The records of root, and those that `sampan install` writes for another user.
 const RECORDS: &str = "/etc/sampan/mounts";
 /// These mounts are never late, and what is on them is not meant to last.
@@ -184,8 +184,8 @@ fn mount_units(paths: &[PathBuf]) -> Vec<table::FstabEntry> {
         return entries;
     }
     for point in paths.iter().flat_map(|path| path.ancestors()).filter(|point| point.parent().is_some()) {
-        let mut files =
-            UNIT_DIRECTORIES.iter().map(|directory| Path::new(directory).join(table::unit_name(point)));
+        let name = mount_unit_name(point);
+        let mut files = UNIT_DIRECTORIES.iter().map(|directory| Path::new(directory).join(&name));
         // The first one counts, and a masked unit is a link to a device.
         let unit = files.find(|file| file.exists()).filter(|file| file.is_file());
         if unit.is_some() {

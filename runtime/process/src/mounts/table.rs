@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// An entry of `/etc/fstab`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,20 +12,6 @@ pub(super) struct FstabEntry {
     pub(super) is_manual: bool,
     /// The unit of systemd that stands in for the line, if there is none.
     pub(super) unit: Option<PathBuf>,
-}
-
-/// The name of systemd's unit for a mount point, as `systemd-escape --path` makes it.
-pub(super) fn unit_name(point: &Path) -> String {
-    let mut name = String::new();
-    for byte in point.strip_prefix("/").unwrap_or(point).as_os_str().as_encoded_bytes() {
-        match byte {
-            b'/' => name.push('-'),
-            b'.' if !name.is_empty() => name.push('.'),
-            b'_' | b':' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => name.push(char::from(*byte)),
-            _ => name += &format!("\\x{byte:02x}"),
-        }
-    }
-    name + ".mount"
 }
 
 /// The entries of an fstab, except for the root and swap.
@@ -70,11 +56,6 @@ fn unescape(field: &str) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_mount_points_unit_has_its_escaped_name() {
-        assert_eq!(unit_name(Path::new("/mnt/my-disk.1")), r"mnt-my\x2ddisk.1.mount");
-    }
 
     #[test]
     fn fstab_names_the_mounts_that_may_come() {

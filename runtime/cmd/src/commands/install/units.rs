@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::kept::VARIABLES_HEAD;
 use super::options::{ServiceOptions, UNQUOTABLE};
-use sampan_config::installed::{CONFIG_FILE, VARIABLES};
+use sampan_config::installed::{CONFIG_FILE, VARIABLES, mount_unit_name};
 use sampan_process::mounts::RETRY_VARIABLE;
 
 /// The service's log with OpenRC.
@@ -93,32 +93,12 @@ fn public_data_dir(options: &ServiceOptions) -> String {
 fn mount_units(directories: &[PathBuf]) -> Vec<String> {
     let mut units = BTreeSet::new();
     for point in directories.iter().flat_map(|directory| directory.ancestors()) {
-        let unit = format!("{}.mount", escape_path(point));
+        let unit = mount_unit_name(point);
         if point.parent().is_some() && unit.len() <= MAX_UNIT_NAME {
             units.insert(unit);
         }
     }
     units.into_iter().collect()
-}
-
-/// Does what `systemd-escape --path` does.
-fn escape_path(path: &Path) -> String {
-    let mut name = String::new();
-    for component in path.components().skip(1) {
-        if !name.is_empty() {
-            name.push('-');
-        }
-        for &byte in component.as_os_str().as_encoded_bytes() {
-            let is_leading_dot = byte == b'.' && name.is_empty();
-            if (byte.is_ascii_alphanumeric() || b":_.".contains(&byte)) && !is_leading_dot {
-                name.push(char::from(byte));
-            } else {
-                // Writing to a String cannot fail.
-                let _ = write!(name, "\\x{byte:02x}");
-            }
-        }
-    }
-    name
 }
 
 /// The script for OpenRC.
