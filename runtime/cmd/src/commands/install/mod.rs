@@ -1,11 +1,12 @@
 //! `sampan install` and `sampan uninstall`: install this program as a service, on this machine or in a folder that is
 //! the root file system of another machine.
 
+mod inventory;
 mod kept;
 mod options;
-mod outcome;
 mod plan;
 mod purge;
+mod start;
 mod units;
 mod user;
 
@@ -19,9 +20,9 @@ use std::time::Instant;
 
 use sampan_util::file::{AtomicFile, Durability, Mode};
 
+use self::inventory::Inventory;
 use self::kept::Installed;
 use self::options::ServiceOptions;
-use self::outcome::Inventory;
 use self::plan::Step;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::print_notice;
@@ -70,15 +71,15 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
         if let Err(error) = machine.apply(&step) {
             if matches!(step, Step::Run(_)) {
                 // The init system knows only that the start has failed.
-                outcome::check_start(&service.data_dir, started)?;
+                start::check_start(&service.data_dir, started)?;
             }
             return Err(error);
         }
     }
     super::print(&installed.removed(&Installed(units::variables(&options))));
     super::print(&match args.no_start {
-        true => outcome::disabled(&machine),
-        false => outcome::enabled(&machine, &machine.service(), started)?,
+        true => start::disabled(&machine),
+        false => start::enabled(&machine, &machine.service(), started)?,
     });
     Ok(ExitCode::SUCCESS)
 }
