@@ -54,6 +54,7 @@ fn call(words: &[&str]) -> Outcome {
         ["mqtts", broker, secret] => mqtt::echo(broker, secret),
         ["serve-tls", port, secret, clients] => tls::serve(port, secret, clients),
         ["mqtt-until-stop", broker] => mqtt::until_stop(broker),
+        ["mqtt-relay", outbox] => mqtt::relay(outbox),
         ["wasmcloud"] => others::wasmcloud(),
         ["spin", variable] => others::spin(variable),
         ["config-keys"] => others::config_keys(),

@@ -32,3 +32,23 @@ pub fn until_stop(broker: &str) -> Outcome {
     }
     shown(sampan_guest::shutdown::requested())
 }
+
+/// Publishes each message of `in/TOPIC` to `out/TOPIC` until it is killed, on the broker that the variables name.
+pub fn relay(outbox: &str) -> Outcome {
+    let options = Options::from_env("relay", outbox)?.ok_or("no broker")?;
+    let mut client = Client::open(options)?;
+    client.negotiate_version();
+    client.retry_rejected()?;
+    client.subscribe("in/#", Qos::AtLeastOnce)?;
+    loop {
+        match client.poll(Duration::from_secs(10)) {
+            // The next poll acknowledges the message, so its copy is in the outbox by then.
+            Some(Event::Message(message)) => {
+                let topic = message.topic.replacen("in/", "out/", 1);
+                client.publish(&Message::new(topic, message.payload))?;
+            }
+            Some(event) => println!("{event:?}"),
+            None => {}
+        }
+    }
+}
