@@ -6,7 +6,6 @@ mod broker;
 mod cron;
 mod engine;
 mod http;
-
 mod node;
 mod settings;
 mod source;

@@ -15,7 +15,6 @@ use crate::{broker, node};
 const DEFAULT_SCRIPT: &str = "/etc/scripts/main.js";
 /// The memory of the container without a script's heap and buffers.
 const BASE_BYTES: u64 = 1536 << 10;
-
 const MAX_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 pub struct Settings {

@@ -9,7 +9,6 @@ use rcgen::{
 };
 use sampan_raft::{Member, QuicPeers, RaftStore, Start, Timing};
 use sampan_transport::{Credentials, Endpoint, EndpointConfig, Identity, SystemClock};
-
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 

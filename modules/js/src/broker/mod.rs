@@ -93,9 +93,10 @@ pub struct Broker {
     subscriptions: Vec<(String, Grant)>,
     /// Filters of earlier versions. The client does not report when the broker has dropped one, so each start asks again.
     dropped: Vec<String>,
-    /// Of the last publication, and of the last one before a message was last finished.
+    /// Of the last publication.
     receipt: Option<Receipt>,
-    finished_receipt: Option<Receipt>,
+    /// Whether the inbox has further actions, for which the last turn had no time.
+    is_behind: bool,
     /// Finished messages, each with what the broker must have before its acknowledgement.
     finished: VecDeque<(Option<Receipt>, Delivery)>,
     /// Why the last connection has ended; `None` before the first has, and while one is open.
@@ -147,12 +148,11 @@ impl Broker {
             spool,
             has_spool_failed: false,
             full_since: None,
-
             settings,
             subscriptions: Vec::new(),
             dropped,
             receipt: None,
-            finished_receipt: None,
+            is_behind: false,
             finished: VecDeque::new(),
             trouble: None,
             is_refused: false,
@@ -248,10 +248,6 @@ impl Broker {
     }
 
     fn finish(&mut self, key: Key, outcome: inbox::Outcome, now: Instant) {
-        // A message that is only set aside must not wait for the outbox: a full broker may take that only after it.
-        if outcome == inbox::Outcome::Handled {
-            self.finished_receipt = self.receipt;
-        }
         self.inbox.finish(key, outcome, now);
         self.act(now);
     }
@@ -263,7 +259,7 @@ impl Broker {
         properties.expiry = None;
         if let Err(error) = self.publish(&[Message { properties, ..Message::new(&dead, payload) }]) {
             error!(target: "js", "{topic}: failed to store a dead letter: {error}");
-            return self.inbox.postpone(key, now + DISK_PAUSE);
+            return self.finish(key, inbox::Outcome::Failed, now);
         }
         warn!(target: "js", "moved a message from {topic} to {dead}");
         self.finish(key, inbox::Outcome::Handled, now);
@@ -271,14 +267,14 @@ impl Broker {
 
     /// Carries out what the inbox has decided.
     fn act(&mut self, now: Instant) {
+        self.is_behind = false;
         while let Some(action) = self.inbox.next_action(now) {
             match action {
-                Action::Acknowledge(_, delivery) => {
-                    self.finished.push_back((self.finished_receipt, delivery))
-                }
+                Action::Acknowledge(_, delivery) => self.finished.push_back((self.receipt, delivery)),
                 Action::Store(batch) => {
                     self.set_aside(&batch, now);
                     if now.elapsed() > SPOOL_TIME {
+                        self.is_behind = true;
                         return;
                     }
                 }
@@ -316,7 +312,13 @@ impl Broker {
         };
         let had_failed = mem::replace(&mut self.has_spool_failed, pushed.is_err());
         match pushed {
-            Ok(file) => self.inbox.stored(keys.into_iter().map(|key| (key, file))),
+            Ok(file) => {
+                // These must not wait for the outbox, which a full broker may take only after them.
+                for delivery in keys.iter().filter_map(|key| self.inbox.token(*key)) {
+                    self.client.acknowledge(*delivery);
+                }
+                self.inbox.stored(keys.into_iter().map(|key| (key, file)));
+            }
             Err(error) => {
                 if !had_failed {
                     warn!(target: "js", "the messages of {topic} may hold up other topics: they cannot be set aside: {error}");
@@ -347,7 +349,9 @@ impl Broker {
             self.client.reconnect();
             self.inbox.disconnected(Origin::Own);
         }
-        if let Some(next) = self.inbox.next_time(now) {
+        if self.is_behind {
+            time = Duration::ZERO;
+        } else if let Some(next) = self.inbox.next_time(now) {
             time = time.min(next - now);
         }
         if self.inbox.has_room() {

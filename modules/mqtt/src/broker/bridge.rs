@@ -8,7 +8,7 @@ use std::io;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use sampan_mqtt_delivery::sender::{self, Overdue, Policy, Sender};
+use sampan_mqtt_delivery::sender::{self, Overdue, Policy, Rejected, Sender};
 use sampan_mqtt_delivery::subscriptions::{Response, Resubscribe, Step, Subscriptions, Wish};
 use sampan_mqtt_wire::server::{Options, Publish, RetainHandling, code};
 use sampan_mqtt_wire::{self as wire, Capabilities, Connect, Packet, Qos, Version, kind};
@@ -27,7 +27,6 @@ use crate::store::Record;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection that lasts so long, or gets an acknowledgement, resets the pause between attempts.
 const STABLE: Duration = Duration::from_secs(60);
-
 const ECHO_TIME: Duration = Duration::from_secs(30);
 /// After so many connections without an acknowledgement, QoS 2 is taken to be the cause.
 const QOS_2_ATTEMPTS: u32 = 3;
@@ -58,13 +57,11 @@ pub struct Link {
     /// The attempts since the last good connection, and how many of them were accepted but acknowledged nothing.
     failures: u32,
     fruitless: u32,
-
     address: usize,
     /// Whether CONNECT has Mosquitto's mark of a bridge, and whether the remote broker has ever accepted that.
     is_private: bool,
     knows_private: bool,
     avoids_qos_2: bool,
-
     pub is_retain_available: bool,
     pub(super) opened_at: Duration,
     keep_alive: Duration,
@@ -81,6 +78,8 @@ pub struct Link {
 impl Link {
     pub fn new(bridge: &Bridge) -> Self {
         let rate = bridge.rate.and_then(NonZeroU32::new);
+        // Where rejected messages are dropped, each is sent as long as a refusal costs no connection.
+        let rejected = if bridge.drop_rejected { Rejected::SetAside } else { Policy::BRIDGE.rejected };
         let mut subscriptions = Subscriptions::new(Resubscribe::Shared, 1..=last_subscription_id(bridge));
         for rule in &bridge.incoming {
             subscriptions.set(&rule.filter, Wish::Subscribe(rule.qos));
@@ -88,7 +87,7 @@ impl Link {
         Self {
             session: QueueId::of(&bridge_session_name(&bridge.name)),
             rejected: QueueId::of(&rejected_session_name(&bridge.name)),
-            sender: Sender::new(Policy { ack_timeout: bridge.ack_timeout, rate, ..Policy::BRIDGE }),
+            sender: Sender::new(Policy { ack_timeout: bridge.ack_timeout, rate, rejected, ..Policy::BRIDGE }),
             subscriptions,
             capabilities: Capabilities::default(),
             ending: sender::Ending::Other,
@@ -336,7 +335,6 @@ impl Broker {
         let key = link.session;
         let session = self.state.sessions.get_mut(&key).ok_or_else(Ending::gone)?;
         session.connection = Some(id);
-
         if !is_present {
             // A remote broker that has lost the session uses its identifiers anew.
             std::mem::take(&mut session.receipts)

@@ -232,7 +232,7 @@ impl Broker {
                 return Err(Blocked);
             }
             let entry = self.state.queues.get_mut(&id).and_then(|queue| queue.pop());
-            if let (Offer::Sent(..), Some(entry)) = (&offer, entry) {
+            if let Some(entry) = entry {
                 self.note_sent(id, &offer, message.sequence, Source::Memory(Box::new(entry)));
             }
         }
@@ -325,7 +325,6 @@ impl Broker {
             self.count_loss(Loss::TooLarge, id, 1);
             return Offer::Done;
         }
-
         if packet.qos != Qos::AtMostOnce {
             packet.id = former.unwrap_or_else(|| self.next_packet_id(holder));
             packet.duplicate = former.is_some();

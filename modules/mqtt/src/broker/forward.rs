@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use sampan_mqtt_delivery::sender::{Admission, Outline, Response};
+use sampan_mqtt_delivery::sender::{Admission, Cause, Outline, Response};
 use sampan_mqtt_wire::server::Publish;
 use sampan_mqtt_wire::{Qos, topic};
 
@@ -62,6 +62,14 @@ impl Broker {
             return Offer::Blocked;
         };
         let was_rejected = queue == link.rejected;
+        // The copies of rejected messages wait in memory for their commit, which then makes the queue go on.
+        if self.log.has_full_batch()
+            && !self.log.is_failing()
+            && self.storage.awaiting.contains(&link.rejected)
+        {
+            self.storage.awaiting.insert(queue);
+            return Offer::Blocked;
+        }
         let remote_topic = Rule::map(&bridge.outgoing, &message.topic);
         if (was_rejected || remote_topic.is_none()) && message.has_expired(self.unix_time) {
             return self.lose(candidate, Loss::Expired);
@@ -104,7 +112,15 @@ impl Broker {
             Admission::Probe(sequence) => self.send_probe(candidate, sequence),
             Admission::Delivered => Offer::Done,
             Admission::Rejected(rejection) => {
-                self.reject(candidate, &rejection.why, rejection.retry_at, Loss::Invalid)
+                // The remote broker may have a message of QoS 2 to which it has not responded, and then keeps its identifier.
+                let has_responded = matches!(rejection.cause, Cause::Invalid(_) | Cause::Refused(_));
+                if packet.qos == Qos::ExactlyOnce && candidate.former.is_some() && !has_responded {
+                    self.keep(candidate, rejection.retry_at)
+                } else if rejection.cause == Cause::Unproven {
+                    self.set_aside(candidate, &rejection.why, rejection.retry_at)
+                } else {
+                    self.reject(candidate, &rejection.why, rejection.retry_at, Loss::Invalid)
+                }
             }
             Admission::Wait => Offer::Blocked,
         };
@@ -187,14 +203,28 @@ impl Broker {
 
     /// Leaves a message in its queue, where later ones pass it.
     fn keep(&mut self, candidate: &Candidate<'_>, until: Duration) -> Offer {
+        if let Some(link) = self.bridges.get_mut(candidate.bridge) {
+            link.sender.withdraw(candidate.message.sequence);
+        }
+        // A time that has passed would make the broker spin.
+        let until = until.max(self.state.now + Duration::from_secs(1));
         // Nothing else may make the queue look at it again.
         earliest(&mut self.retry, until);
         self.blocked.insert(candidate.queue);
         Offer::Kept(self.packet_id(candidate), until)
     }
 
-    /// Moves a message that the remote broker rejects out of the way of the others, or drops it for the reason `loss`.
+    /// Sets aside a message that the remote broker rejects, or drops it for the reason `loss` if it need not arrive.
     fn reject(&mut self, candidate: &Candidate<'_>, why: &str, retry_at: Duration, loss: Loss) -> Offer {
+        let may_drop = self.config.bridges.get(candidate.bridge).is_some_and(|bridge| bridge.drop_rejected);
+        if may_drop || candidate.target.qos == Qos::AtMostOnce {
+            return self.lose(candidate, loss);
+        }
+        self.set_aside(candidate, why, retry_at)
+    }
+
+    /// Moves a message to the queue of rejected ones, or makes it wait there.
+    fn set_aside(&mut self, candidate: &Candidate<'_>, why: &str, retry_at: Duration) -> Offer {
         let Candidate { message, target, .. } = *candidate;
         let now = self.state.now;
         let Some((link, bridge)) =
@@ -202,24 +232,22 @@ impl Broker {
         else {
             return Offer::Blocked;
         };
-        if bridge.drop_rejected || target.qos == Qos::AtMostOnce {
-            return self.lose(candidate, loss);
-        }
-        link.sender.withdraw(message.sequence);
         self.counters.keep_rejected(now, &bridge.name, &message.topic, why);
         let rejected = link.rejected;
         if candidate.queue == rejected {
-            return self.keep(candidate, retry_at.max(now + Duration::from_secs(1)));
+            return self.keep(candidate, retry_at);
         }
-        if self.log.has_full_batch() {
-            // The commit of the batch makes the queue go on.
-            self.storage.awaiting.insert(candidate.queue);
-            return Offer::Blocked;
+        let backlog = self.log.backlog(rejected);
+        if self.config.max_queued_messages.is_some_and(|limit| backlog.messages >= limit)
+            || self.config.max_queued_bytes.is_some_and(|limit| backlog.bytes >= limit)
+        {
+            return self.lose(candidate, Loss::QueueLimit);
         }
         let targets = [Target { queue: rejected, ..target.clone() }];
         if !self.log.has_room(message.size(), &targets) {
             return self.keep(candidate, now + REFUSAL_PAUSE);
         }
+        link.sender.withdraw(message.sequence);
         if !self.state.sessions.contains_key(&rejected) {
             let name = rejected_session_name(&bridge.name);
             let record = SessionRecord { name: &name, user: None, port: 0, expiry: FOR_EVER, away: 0 };

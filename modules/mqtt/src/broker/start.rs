@@ -100,9 +100,12 @@ impl Broker {
             let Some(session) = self.state.sessions.get_mut(&id) else { continue };
             session.last_id = last_id;
             if let Some(name) = session.bridge_name().map(str::to_owned) {
+                let is_releasing = self.state.queues.get(&id).is_some_and(|queue| !queue.taken.is_empty());
                 let owner = self.bridges.iter().position(|link| link.rejected == id);
                 match owner {
-                    Some(index) if self.log.backlog(id).messages > 0 => self.attach_rejected(index),
+                    Some(index) if self.log.backlog(id).messages > 0 || is_releasing => {
+                        self.attach_rejected(index)
+                    }
                     _ => self.restore_bridge(id, &name, new_bridges.contains(&id)),
                 }
             }

@@ -12,18 +12,15 @@ use sampan_mqtt_wire::{Packet, Qos, Version, kind, malformed, reason};
 use sampan_util::backoff::Backoff;
 
 use super::identity::Naming;
-
 use super::sessions::Claim;
 use super::shared::{Shared, blocking};
 use super::spool::Draft;
-
 use crate::mqtt::{Error, Event, FAILED, FIRST_PUBLISH_ID, Link, ReadMode, Session};
 
 /// The shortest and the longest pause before another connection.
 pub(super) const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 /// After a connection that lasted so long, the pauses begin anew.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
-
 /// A session without subscriptions counts as empty when the broker has sent nothing for so long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
@@ -50,7 +47,6 @@ pub(super) struct Channel {
     pub subscriptions: Subscriptions,
     /// The message that is written to the disk while it arrives.
     pub draft: Option<(Key, Draft)>,
-
     connection: Connection,
     backoff: Backoff,
     /// The times of the subscriptions count from here.
@@ -79,7 +75,6 @@ impl Channel {
             session: shared.settings.session(&client_id),
             subscriptions,
             draft: None,
-
             connection: Connection::Waiting(Instant::now(), Duration::ZERO),
             backoff: Backoff::new(PAUSES.0, PAUSES.1),
             started: Instant::now(),

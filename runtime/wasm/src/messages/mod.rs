@@ -6,13 +6,11 @@
 mod channel;
 mod files;
 mod identity;
-
 mod sessions;
 mod settings;
 mod shared;
 mod spool;
 mod subscriber;
-
 mod tenure;
 
 pub(crate) use self::identity::Client;

@@ -28,7 +28,6 @@ pub(crate) enum SubscriptionError {
     Expiry,
     #[error("invalid quality of service {0:?}: expected 0, 1 or 2")]
     Qos(String),
-
     #[error(transparent)]
     Number(#[from] SettingError),
 }

@@ -151,6 +151,10 @@ impl Dispatch {
         if overdue == Overdue::Ping {
             return Ok(true);
         }
+        // A broker that ignores the release too has no exactly-once messages.
+        for flight in self.flights.iter_mut().filter(|flight| flight.is_abandoned) {
+            flight.stage = Stage::Done;
+        }
         self.rewind();
         if self.version == Version::V5 {
             return Err(io::Error::new(ErrorKind::TimedOut, "the broker has not acknowledged a message"));
@@ -175,7 +179,7 @@ impl Dispatch {
             Response::Taken => flight.stage = Stage::Done,
             Response::Recovered => {
                 flight.stage = Stage::Done;
-                self.store.retry_unproven();
+                self.store.retry_unproven(flight.start);
             }
             Response::Received => {
                 self.store.outbox.set_received(flight.start);
@@ -329,7 +333,6 @@ impl Dispatch {
             // A read error is reported when it is that record's turn.
             let (message, end) = self.store.read(start, now.unix).ok()?;
             position = end;
-
             let fits = end - start < limits.packet_bytes.into();
             Some(match message {
                 Some(message) if fits && message.properties.expiry != Some(0) => {

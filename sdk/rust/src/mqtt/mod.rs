@@ -23,12 +23,9 @@ mod environment;
 mod inbox;
 mod known;
 mod outbox;
-
 mod refusal;
-
 mod session;
 mod store;
-
 mod types;
 
 pub use client::Client;

@@ -109,14 +109,36 @@ impl Store {
         }
     }
 
-    /// The broker has recovered. The rejected messages return if one of them was set aside without proof.
-    pub(super) fn retry_unproven(&mut self) {
-        if self.rejected.as_ref().is_some_and(|rejected| rejected.note() == UNPROVEN)
-            && let Err(error) = self.retry_rejected()
-        {
+    /// The broker has recovered, and has taken the message at a position. The rejected messages return if one of them was
+    /// set aside without proof.
+    pub(super) fn retry_unproven(&mut self, taken: u64) {
+        if self.rejected.as_ref().is_none_or(|rejected| rejected.note() != UNPROVEN) {
+            return;
+        }
+        // They follow newer messages of that topic. The newest is repeated behind them, so that the topic ends with it.
+        let newest = self.newest_of_topic(taken);
+        let returned =
+            self.retry_rejected().and_then(|_| newest.map_or(Ok(()), |newest| self.outbox.repeat(newest)));
+        if let Err(error) = returned {
             log::warn!("failed to send again the messages that were set aside: {error}");
             self.mark_unproven();
         }
+    }
+
+    /// The position of the last message with the topic of the one at `first`, if it may arrive twice.
+    fn newest_of_topic(&self, first: u64) -> Option<u64> {
+        let (message, mut position) = self.read(first, 0).ok()?;
+        let message = message?;
+        let mut newest = (first, message.qos);
+        while position < self.outbox.end() {
+            let (later, next) = self.read(position, 0).ok()?;
+            if let Some(later) = later.filter(|later| later.topic == message.topic) {
+                newest = (position, later.qos);
+            }
+            position = next;
+        }
+        let (position, qos) = newest;
+        (qos == Qos::AtLeastOnce).then_some(position)
     }
 
     /// Moves the rejected messages to the end of the outbox, and returns their number.

@@ -385,3 +385,23 @@ fn a_message_that_is_larger_than_the_remote_broker_announces_waits_for_a_higher_
     remote = accept(&mut lab, &[]);
     assert_eq!(lab.numbers(&mut remote), [0]);
 }
+
+#[test]
+fn a_good_message_that_was_set_aside_behind_bad_ones_of_a_quiet_topic_gets_its_turn() {
+    let mut lab = bridged("", 0);
+    publish_all(&mut lab, 0..8, |number| if number < 5 { "t/alarm" } else { "t/good" });
+    let taken = serve(&mut lab, Duration::from_hours(2), |message| number_of(message) < 4);
+    assert_eq!(last_arrivals(&taken), [5, 6, 7, 4]);
+}
+
+#[test]
+fn the_limit_of_a_queue_applies_to_rejected_messages_apart_from_the_others() {
+    let mut lab =
+        Lab::new("max_queued_messages 10\nconnection cloud\naddress remote\ntopic # out 1 t/ site/");
+    for start in [0, 10, 20] {
+        publish_all(&mut lab, start..start + 10, |number| if number % 10 < 9 { "t/bad" } else { "t/good" });
+        let taken = serve(&mut lab, 300 * SECOND, |message| message.topic == "site/bad");
+        assert_eq!(last_arrivals(&taken), [start + 9]);
+    }
+    assert_eq!((lab.metric("backlog_messages"), lab.dropped("queue_limit")), (10, 17));
+}

@@ -10,7 +10,6 @@ use sampan_mqtt_delivery::inbox::Origin;
 
 use super::{Done, Subscriber};
 use crate::messages::channel::Channel;
-
 use crate::messages::sessions::Claim;
 use crate::messages::shared::blocking;
 

@@ -8,7 +8,6 @@ use sampan_mqtt_wire::{DUPLICATE, Packet, Qos, Version, kind, malformed};
 
 use super::Subscriber;
 use crate::messages::channel::Change;
-
 use crate::messages::settings::WINDOW;
 use crate::messages::shared::blocking;
 use crate::mqtt::{Event, FIRST_PUBLISH_ID, Link, MAX_MESSAGE_BYTES};

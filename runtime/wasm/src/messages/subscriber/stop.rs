@@ -8,7 +8,6 @@ use sampan_mqtt_delivery::inbox::{Mode, Origin};
 
 use super::Subscriber;
 use crate::messages::identity::Parting;
-
 use crate::messages::shared::Shared;
 
 /// How long a subscriber that leaves its session waits for a silent broker.

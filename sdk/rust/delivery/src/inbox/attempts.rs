@@ -9,7 +9,7 @@ use crate::doubled;
 /// The shortest and the longest pause before another attempt.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// The pause of all repeated attempts after one of them has failed, so that many bad messages take little CPU time.
+/// In relaxed order, the pause of all repeated attempts after one has failed, so that many bad messages take little CPU time.
 pub(super) const RETRY_SPACING: Duration = Duration::from_millis(100);
 /// With so many failed messages, an inbox is crowded.
 const CROWD: usize = 8;
@@ -62,9 +62,9 @@ impl<T> Inbox<T> {
         if self.mode == Mode::Pausing || running().count() >= self.policy.concurrency {
             return None;
         }
-        // Repeated attempts leave half of the places to first ones.
-        let may_retry =
-            running().filter(|(_, entry)| entry.failures > 0).count() < self.policy.concurrency.div_ceil(2);
+        // In relaxed order any number of messages may be failing. They leave half of the places to first attempts.
+        let retries = running().filter(|(_, entry)| entry.failures > 0).count();
+        let may_retry = self.policy.order == Order::Strict || retries < self.policy.concurrency.div_ceil(2);
         let is_hurried = self.is_hurried();
         let start_time = |entry: &Entry| {
             let due = entry.due()?;
@@ -112,7 +112,7 @@ impl<T> Inbox<T> {
         let Some(entry) = self.lanes.get(key) else { return };
         let lane = self.lanes.lane_of(key, entry);
         let was_stored = entry.is_stored();
-        if outcome != Outcome::Handled && entry.failures > 0 {
+        if outcome != Outcome::Handled && entry.failures > 0 && self.policy.order == Order::Relaxed {
             self.retry_at = Some(now + RETRY_SPACING);
         }
         let is_move = entry.state == State::Moving;

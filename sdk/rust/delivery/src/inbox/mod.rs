@@ -231,9 +231,25 @@ impl<T> Inbox<T> {
                 receipts.forget_former();
             }
             let known = receipts.recognise(fingerprint);
-            receipts.owed.push_back(Receipt { key: known.unwrap_or(key), fingerprint, token });
+            receipts.owed.push_back(Receipt {
+                key: known.unwrap_or(key),
+                fingerprint,
+                topic: summary.topic,
+                token,
+            });
             if known.is_some() {
                 return None;
+            }
+            // Its acknowledgement was lost, so it is handled again. The later ones of its topic must follow it again, or the
+            // topic would end with an old value; those that still wait give way to their repetitions.
+            for former in receipts.forget_topic(summary.topic) {
+                if self
+                    .lanes
+                    .get(former)
+                    .is_some_and(|entry| entry.storable().is_some() && !entry.is_running())
+                {
+                    self.lanes.remove(former);
+                }
             }
         }
         let entry = match disposition {
@@ -249,6 +265,11 @@ impl<T> Inbox<T> {
         };
         self.lanes.insert(key, Entry { position: self.arrived, ..entry });
         Some(key)
+    }
+
+    /// What acknowledges a message of the own session, if that is still owed.
+    pub fn token(&self, key: Key) -> Option<&T> {
+        self.own.owed.iter().find(|receipt| receipt.key == key).map(|receipt| &receipt.token)
     }
 
     /// Whether a new message of QoS 0 is dropped.

@@ -12,8 +12,8 @@ const MAX_FORMER: usize = 1024;
 pub(super) struct Receipts<T> {
     /// Those that the present connection awaits.
     pub owed: VecDeque<Receipt<T>>,
-    /// The fingerprints of the messages of ended connections, which the broker will send again.
-    former: Vec<(u64, Key)>,
+    /// Those of ended connections, whose messages the broker will send again.
+    former: Vec<Receipt<T>>,
     /// Set when a message was neither taken nor acknowledged. Later ones must not overtake its acknowledgement, so they
     /// are skipped too, and a new connection brings them all again, not before this time.
     pub redeliver_at: Option<Instant>,
@@ -23,6 +23,8 @@ pub(super) struct Receipt<T> {
     pub key: Key,
     /// A hash of the message as the broker knows it.
     pub fingerprint: u64,
+    /// A hash of its topic.
+    pub topic: u64,
     pub token: T,
 }
 
@@ -33,8 +35,13 @@ impl<T> Receipts<T> {
 
     /// The key that a redelivered message had on an earlier connection.
     pub(super) fn recognise(&mut self, fingerprint: u64) -> Option<Key> {
-        let index = self.former.iter().position(|(known, _)| *known == fingerprint)?;
-        Some(self.former.remove(index).1)
+        let index = self.former.iter().position(|receipt| receipt.fingerprint == fingerprint)?;
+        Some(self.former.remove(index).key)
+    }
+
+    /// Makes the redeliveries of a topic count as new messages, and returns the keys that these had.
+    pub(super) fn forget_topic(&mut self, topic: u64) -> Vec<Key> {
+        self.former.extract_if(.., |receipt| receipt.topic == topic).map(|receipt| receipt.key).collect()
     }
 
     /// No further redelivery will come.
@@ -45,7 +52,8 @@ impl<T> Receipts<T> {
     /// The connection has ended. The `unread` messages will count as new ones.
     pub(super) fn disconnected(&mut self, unread: &[Key]) {
         let read = self.owed.drain(..).filter(|receipt| !unread.contains(&receipt.key));
-        self.former.extend(read.map(|receipt| (receipt.fingerprint, receipt.key)));
+        self.former.extend(read);
+        // If the oldest are forgotten, so is the rest of their topics when they come again.
         let excess = self.former.len().saturating_sub(MAX_FORMER);
         self.former.drain(..excess);
         self.redeliver_at = None;

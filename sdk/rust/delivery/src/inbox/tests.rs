@@ -340,3 +340,18 @@ fn in_strict_order_messages_of_qos_0_behind_others_leave_half_of_the_memory() {
     }
     assert_eq!(run.actions(), "drop a, drop e, call 4, call 5");
 }
+
+#[test]
+fn a_topic_ends_with_its_newest_message_after_a_lost_acknowledgement() {
+    for policy in [POLICY, SCRIPT] {
+        let mut run = Run::new(policy, &["a", "a", "a"]);
+        run.actions();
+        assert_eq!(run.finish(1, Outcome::Handled), "ack 1, call 2");
+        run.0.disconnected(Origin::Own);
+        (1..=3).for_each(|id| run.redeliver("a", id));
+        assert_eq!(run.finish(2, Outcome::Handled), "call 4");
+        assert_eq!(run.finish(4, Outcome::Handled), "ack 1, call 5");
+        assert_eq!(run.finish(5, Outcome::Handled), "ack 2, call 6");
+        assert_eq!(run.finish(6, Outcome::Handled), "ack 3");
+    }
+}

@@ -102,8 +102,8 @@ pub struct Sender {
     /// The rejections that the shell gets when it offers these messages again.
     verdicts: Vec<(u64, Rejection)>,
     topics: Topics,
-    /// How many messages the broker had acknowledged when a caller last got an error without proof.
-    acknowledged_at_report: Option<u64>,
+    /// When a caller last got an error without proof, and how many messages the broker had acknowledged until then.
+    last_report: Option<(Duration, u64)>,
 }
 
 struct Flight {
@@ -162,7 +162,7 @@ impl Sender {
             ahead: Vec::new(),
             verdicts: Vec::new(),
             topics: Topics::new(policy.rejected),
-            acknowledged_at_report: None,
+            last_report: None,
         }
     }
 
@@ -226,13 +226,16 @@ impl Sender {
     /// Decides about the oldest message that is not in flight.
     pub fn admit(&mut self, message: &Outline, now: Duration) -> Admission {
         if let Some(index) = self.verdicts.iter().position(|(key, _)| *key == message.key) {
-            return Admission::Rejected(self.verdicts.swap_remove(index).1);
+            let (_, rejection) = self.verdicts.swap_remove(index);
+            if message.was_rejected && rejection.cause == Cause::Failures {
+                self.topics.give_way(now);
+            }
+            return Admission::Rejected(rejection);
         }
         if self.ahead.contains(&message.key) {
             self.withdraw(message.key);
             return Admission::Delivered;
         }
-
         let retry_at = self.topics.barred_until(message);
         if now < retry_at {
             let why = "the broker has rejected the last messages of its topic".to_owned();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sampan_mqtt_wire::server::code;
 use sampan_mqtt_wire::{kind, reason};
 
-use super::topics::Cost;
+use super::topics::{Cost, LONGEST_PAUSE};
 use super::{Cause, Flight, Outline, Overdue, Rejected, Rejection, Sender, Stage, Trial};
 
 pub(super) const CLOSES: &str = "the broker closes the connection whenever it is sent";
@@ -19,6 +19,9 @@ const FORBIDDEN: [u8; 2] = [0x87, 0x90];
 /// The further reason codes of a DISCONNECT that a message can cause: unspecified, malformed packet, protocol error,
 /// and implementation specific.
 const AMBIGUOUS: [u8; 4] = [0x80, 0x81, 0x82, 0x83];
+
+/// Failures that are further apart say nothing about each other. An inbox repeats a failed call within half of it.
+const SAME_TROUBLE: Duration = Duration::from_mins(2);
 
 /// What a PUBACK, PUBREC or PUBCOMP means.
 #[derive(Debug, PartialEq, Eq)]
@@ -122,10 +125,14 @@ impl Sender {
                 self.doubt(flight);
                 self.blame(flight, &why, now);
             }
-            return Response::Refused(why);
+            // If that was enough for a verdict, the others need no pause.
+            let has_verdict = self.verdicts.iter().any(|(key, _)| *key == message.key);
+            return if has_verdict { Response::Rejected } else { Response::Refused(why) };
         }
-        // A refusal is cheap, so it bars a topic only where the messages would be tried again and again.
         let retry_at = match self.policy.rejected {
+            // It says nothing about its topic.
+            _ if is_invalid => now + LONGEST_PAUSE,
+            // A refusal is cheap, so it bars a topic only where the messages would be tried again and again.
             Rejected::Retried => self.topics.rejected(message, Cost::Packet, now),
             Rejected::Reported | Rejected::SetAside => now,
         };
@@ -197,10 +204,13 @@ impl Sender {
         symptom.clone_into(&mut suspect.symptom);
         if self.policy.rejected == Rejected::Reported && suspect.trial.has_failed_often() {
             // There are no probes, but other callers' messages that were taken since the last such failure show as much.
-            if self.acknowledged_at_report.is_some_and(|count| count < self.acknowledged) {
+            if self
+                .last_report
+                .is_some_and(|(time, count)| now < time + SAME_TROUBLE && count < self.acknowledged)
+            {
                 self.topics.rejected(message, Cost::Connection, now);
             }
-            self.acknowledged_at_report = Some(self.acknowledged);
+            self.last_report = Some((now, self.acknowledged));
             let rejection = Rejection { cause: Cause::Unproven, why: symptom.to_owned(), retry_at: now };
             self.verdicts.push((message.key, rejection));
         }

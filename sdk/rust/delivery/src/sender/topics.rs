@@ -12,7 +12,7 @@ use crate::doubled;
 
 /// The first pause of a topic, and the least time between two attempts that each cost a connection.
 const FIRST_PAUSE: Duration = Duration::from_secs(30);
-const LONGEST_PAUSE: Duration = Duration::from_mins(15);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_mins(15);
 const MAX_TOPICS: usize = 256;
 
 /// What a rejection has cost.
@@ -45,6 +45,10 @@ struct Topic {
     /// When a new message is tried, and when one that was rejected before.
     test_at: Duration,
     retry_at: Duration,
+    /// The oldest message may be bad in itself. So after its failure, one with a key above this gets an attempt too.
+    second_chance: Option<u64>,
+    /// The key of the last message that has had that attempt.
+    last_chance: u64,
 }
 
 impl Topic {
@@ -74,7 +78,9 @@ impl Topics {
             let is_barred = topic.is_barred() && message.bytes >= topic.smallest;
             return if is_barred { topic.test_at } else { Duration::ZERO };
         }
-        if !topic.is_working {
+        if topic.second_chance.is_some_and(|key| message.key > key) {
+            self.retry_at
+        } else if !topic.is_working {
             topic.retry_at.max(self.retry_at)
         } else if topic.retry_at.is_zero() {
             // The topic has recovered, and its new messages must not overtake these.
@@ -93,12 +99,16 @@ impl Topics {
         self.known.entry(topic).or_default()
     }
 
+    /// Leaves a connection to the other messages for a while, after an attempt has cost the previous one.
+    pub(super) fn give_way(&mut self, now: Duration) {
+        self.retry_at = now + FIRST_PAUSE;
+    }
+
     /// Records a rejection, and returns when the message may be tried again.
     pub(super) fn rejected(&mut self, message: &Outline, cost: Cost, now: Duration) -> Duration {
-        let needs_spacing = !message.was_rejected || cost == Cost::Connection;
         // New rejections must not put off the attempts for ever.
-        if needs_spacing && self.retry_at <= now {
-            self.retry_at = now + FIRST_PAUSE;
+        if !message.was_rejected && self.retry_at <= now {
+            self.give_way(now);
         }
         let longest_pause = self.longest_pause;
         let topic = self.entry(message.topic);
@@ -110,14 +120,22 @@ impl Topics {
         if topic.retry_at <= now && (message.was_rejected || topic.streak > 0) {
             topic.pauses = topic.pauses.saturating_add(1);
         }
+        let is_first_of_pause = topic.retry_at <= now;
         topic.retry_at = until;
         if message.was_rejected {
+            if !is_first_of_pause {
+                topic.second_chance = None;
+                topic.last_chance = message.key;
+            } else if !topic.is_working {
+                // If the last chance was not used, all have had their turn.
+                let turn = if topic.second_chance.is_some() { 0 } else { topic.last_chance };
+                topic.second_chance = Some(turn.max(message.key));
+            }
             return until;
         }
         topic.smallest = if topic.streak == 0 { message.bytes } else { topic.smallest.min(message.bytes) };
         topic.streak = topic.streak.saturating_add(1);
         topic.is_working = false;
-
         // Both are due together, so the older messages are tried first and keep their order.
         topic.test_at = until;
         until

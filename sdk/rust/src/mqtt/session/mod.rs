@@ -160,7 +160,6 @@ impl Session {
         let in_flight = if self.caution == Caution::SendsOne { 1 } else { limits.in_flight };
         let limits = Limits { qos: limits.qos.min(self.max_qos), in_flight, ..limits };
         let event = self.dispatch.fill(limits, now, &mut self.output)?;
-
         if self.caution == Caution::SendsOne && self.dispatch.has_written() {
             self.caution = Caution::AwaitsSecondPing;
             self.ping(now);
@@ -185,7 +184,6 @@ impl Session {
                     Caution::AwaitsPing | Caution::SendsOne => Caution::SendsOne,
                     Caution::AwaitsSecondPing | Caution::None => Caution::None,
                 };
-
                 Ok(None)
             }
             (kind::PUBLISH, _) => {

@@ -426,7 +426,8 @@ fn a_forbidden_topic_costs_few_connections_and_its_messages_return_when_it_is_pe
 
     rig.now.running += 60 * SECOND;
     rig.publish(&[Message::new("bad", "200")]);
-    assert_eq!(distinct(rig.run(50, |_, _| Reaction::Take)), (0..=200).step_by(2).collect::<Vec<_>>());
+    let expected = [200].into_iter().chain((0..=200).step_by(2)).map(|number| number.to_string());
+    assert_eq!(rig.run(50, |_, _| Reaction::Take), expected.collect::<Vec<_>>());
 }
 
 #[test]
@@ -439,4 +440,14 @@ fn a_refused_filter_is_requested_again_and_reported_once() {
         rig.now.running = rig.session.next_wakeup().unwrap_or_default();
     }
     assert_eq!((rig.discarded.len(), rig.session.subscriptions.is_refused("a")), (1, false));
+}
+
+#[test]
+fn a_broker_that_ignores_exactly_once_messages_and_their_releases_gets_the_others() {
+    let mut rig = Rig::new(Version::V311);
+    let mut expiring = Message { qos: Qos::ExactlyOnce, ..Message::new("a", "0") };
+    expiring.properties.expiry = Some(0);
+    rig.publish(&[expiring, Message::new("a", "1")]);
+    assert_eq!(rig.sent(), [Packet::new(kind::PUBREL, &[0, 1])]);
+    assert_eq!(rig.run(10, |_, _| Reaction::Take), ["1"]);
 }
