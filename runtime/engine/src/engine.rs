@@ -2,7 +2,7 @@
 //!
 //! The engine for commands has long-lived instances and allocates memory on demand; those for HTTP handlers have
 //! short-lived instances from a pool. Another one runs the code of the baseline compiler.
-//! Nothing here loads or runs a module.
+//! No guest is loaded or run here.
 
 use std::fmt;
 use std::num::NonZeroUsize;
@@ -45,7 +45,7 @@ pub enum EngineClass {
 #[must_use]
 pub fn config(class: EngineClass) -> Config {
     let layout = Layout::of_this_process();
-    let mut config = config_with(class, layout.bounded.map(|_| layout.reservation()));
+    let mut config = config_with(class, layout.bounded_reservation());
     if layout.bounded.is_some() {
         // Compiled code does not depend on this.
         config.memory_reservation_for_growth(layout.reservation_for_growth());
@@ -87,12 +87,15 @@ pub enum Tier {
 impl Tier {
     /// The configuration of an engine that compiles for this tier.
     pub(crate) fn config(self, class: EngineClass) -> Config {
-        // One engine runs the baseline code of all classes.
-        let mut config = config(if self == Self::Baseline { EngineClass::Command } else { class });
-        if self == Self::Baseline {
-            config.strategy(Strategy::Winch);
+        match self {
+            Self::Baseline => {
+                // One engine runs the baseline code of all classes.
+                let mut config = config(EngineClass::Command);
+                config.strategy(Strategy::Winch);
+                config
+            }
+            Self::Optimised => config(class),
         }
-        config
     }
 }
 
@@ -125,11 +128,17 @@ fn pool(layout: &Layout) -> PoolingAllocationConfig {
 
 /// An engine with a pool; `None` if the address space is too small for one: a pooled memory cannot outgrow its slot.
 fn pooled(class: EngineClass) -> Option<Engine> {
-    let layout = Some(Layout::of_this_process()).filter(|layout| layout.is_pooled)?;
+    let layout = Layout::of_this_process();
+    if !layout.is_pooled {
+        return None;
+    }
     let pool = InstanceAllocationStrategy::Pooling(pool(&layout));
     // Zeroing a stack returns most of its pages to the kernel.
     let engine = Engine::new(config(class).async_stack_zeroing(true).allocation_strategy(pool));
-    engine.inspect_err(|error| tracing::warn!(error = %format!("{error:#}"), "failed to create the instance pool; HTTP handlers start more slowly")).ok()
+    if let Err(error) = &engine {
+        tracing::warn!(error = %format!("{error:#}"), "failed to create the instance pool; HTTP handlers start more slowly");
+    }
+    engine.ok()
 }
 
 /// Why the engines could not be created.
@@ -156,7 +165,8 @@ impl Engines {
     /// When wasmtime does not support this machine.
     pub fn new() -> Result<Self, EngineError> {
         let on_demand = |class| Engine::new(&config(class)).map_err(|e| EngineError(format!("{e:#}")));
-        let (command, handler) = (on_demand(EngineClass::Command)?, pooled(EngineClass::Handler));
+        let command = on_demand(EngineClass::Command)?;
+        let handler = pooled(EngineClass::Handler);
         Ok(Self {
             command,
             baseline: Arc::default(),
@@ -173,6 +183,7 @@ impl Engines {
             EngineClass::Command => &self.command,
             EngineClass::Handler => &self.handler,
             EngineClass::AsyncHandler => {
+                // Without a pool, the engine for commands serves: it runs the same compiled code.
                 self.async_handler.get_or_init(|| pooled(class).unwrap_or_else(|| self.command.clone()))
             }
         }

@@ -124,7 +124,12 @@ impl Layout {
 
     /// The size up to which a memory can grow in place.
     pub fn reservation(&self) -> u64 {
-        self.bounded.map_or(u64::MAX, |bounded| bounded.reservation)
+        self.bounded_reservation().unwrap_or(u64::MAX)
+    }
+
+    /// The same, but `None` if memories are not bounded.
+    pub(crate) fn bounded_reservation(&self) -> Option<u64> {
+        self.bounded.map(|bounded| bounded.reservation)
     }
 
     /// How much more a memory can grow in place after it was copied.

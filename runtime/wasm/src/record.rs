@@ -220,15 +220,18 @@ impl Records {
     /// The directory in which a container's files are to be created now. An HTTP handler gets them at its first
     /// request, when the disk may no longer take them.
     pub(crate) fn new_files_of(&self, id: &ContainerId) -> PathBuf {
-        self.overflow_in_use().map_or_else(|| self.files_of(id), |overflow| overflow.join(files_path(id)))
+        match self.overflow_in_use() {
+            Some(overflow) => overflow.directory.join(files_path(id)),
+            None => self.files_of(id),
+        }
     }
 
     /// The log directory for a new container of a pod that has this one.
     pub(crate) fn log_directory(&self, of_pod: &Path) -> PathBuf {
-        let overflow = self.overflow.as_ref().filter(|overflow| (overflow.is_in_use)());
-        overflow
-            .zip(of_pod.file_name())
-            .map_or_else(|| of_pod.to_owned(), |(overflow, name)| overflow.logs.join(name))
+        match (self.overflow_in_use(), of_pod.file_name()) {
+            (Some(overflow), Some(name)) => overflow.logs.join(name),
+            _ => of_pod.to_owned(),
+        }
     }
 
     /// The places that a relative path may have, the disk first.
@@ -237,18 +240,24 @@ impl Records {
         std::iter::once(&self.directory).chain(overflow).map(move |directory| directory.join(path))
     }
 
-    fn overflow_in_use(&self) -> Option<&Path> {
-        self.overflow.as_ref().filter(|overflow| (overflow.is_in_use)()).map(|overflow| &*overflow.directory)
+    fn overflow_in_use(&self) -> Option<&Overflow> {
+        self.overflow.as_ref().filter(|overflow| (overflow.is_in_use)())
     }
 
     /// Writes a record to the disk, or else to memory. One in memory is the newer of the two.
     fn save<T: Serialize>(&self, path: &Path, record: &T) -> io::Result<()> {
         let Err(error) = save(&self.directory.join(path), record) else {
-            self.places(path).skip(1).for_each(|older| drop(fs::remove_file(older)));
+            // A record left in memory would be taken for the newer one.
+            if let Some(overflow) = &self.overflow {
+                drop(fs::remove_file(overflow.directory.join(path)));
+            }
             return Ok(());
         };
-        let path = self.overflow_in_use().ok_or(error)?.join(path);
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        let Some(overflow) = self.overflow_in_use() else { return Err(error) };
+        let path = overflow.directory.join(path);
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent)?;
+        }
         save(&path, record)
     }
 
@@ -270,12 +279,16 @@ impl Records {
 
     /// Removes a sandbox's record.
     pub(crate) fn remove_sandbox(&self, id: &SandboxId) {
-        self.places(&sandbox_path(id)).for_each(|path| drop(fs::remove_file(path)));
+        for path in self.places(&sandbox_path(id)) {
+            drop(fs::remove_file(path));
+        }
     }
 
     /// Removes a container's record and its private files.
     pub(crate) fn remove_container(&self, id: &ContainerId) {
-        self.places(&container_path(id)).for_each(|path| drop(fs::remove_file(path)));
+        for path in self.places(&container_path(id)) {
+            drop(fs::remove_file(path));
+        }
         self.remove_files(id);
     }
 
@@ -353,8 +366,10 @@ mod tests {
 
     #[test]
     fn files_go_to_memory_if_the_disk_fails_before_they_are_created() {
-        let (root, has_failed) = (tempfile::tempdir().unwrap(), Arc::new(AtomicBool::new(false)));
-        let (memory, failed) = (root.path().join("memory"), Arc::clone(&has_failed));
+        let root = tempfile::tempdir().unwrap();
+        let has_failed = Arc::new(AtomicBool::new(false));
+        let memory = root.path().join("memory");
+        let failed = Arc::clone(&has_failed);
         let is_in_use = Arc::new(move || failed.load(Ordering::SeqCst));
         let overflow = Overflow { directory: memory.clone(), logs: memory.join("logs"), is_in_use };
         let records = Records::open(root.path().join("disk"), Some(overflow)).unwrap();

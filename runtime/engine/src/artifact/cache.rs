@@ -96,7 +96,7 @@ impl ArtifactCache {
         let engine = engine_name(engines.get(EngineClass::Handler));
         let entries = CacheEntries::open(directory, engine)
             .map_err(ArtifactError::cache("opening the cache of compiled code"))?;
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let cores = super::compiler::cores();
         let affordable = sampan_resources::memory().total / MEMORY_PER_COMPILER;
         let permits = u32::try_from(affordable.min(cores as u64 / 2)).unwrap_or(1).max(1);
         let compile_slots = Semaphore::new(permits as usize);
@@ -124,7 +124,8 @@ impl ArtifactCache {
     /// # Errors
     /// [`ArtifactError::Incompatible`] if it is for another processor or engine; the cache is unchanged then.
     pub async fn adopt(&self, module: &ModuleSource, file: &Path) -> Result<(), ArtifactError> {
-        let (draft, file) = (self.inner.stage_entry().await?, file.to_owned());
+        let draft = self.inner.stage_entry().await?;
+        let file = file.to_owned();
         let copied =
             blocking("copying compiled code", move || std::fs::copy(file, draft.code()).map(|_| draft));
         let draft = copied.await?;
@@ -199,12 +200,16 @@ impl ArtifactCache {
             return self.inner.from_disk(module, CompileJob::Optimised).await?.ok_or(error);
         }
         let optimised = self.join(module, CompileJob::Replacement).await;
-        optimised.inspect_err(|error| drop(self.inner.failed.lock().insert(module.digest, error.clone())))
+        if let Err(error) = &optimised {
+            self.inner.failed.lock().insert(module.digest, error.clone());
+        }
+        optimised
     }
 
     fn join(&self, module: &ModuleSource, job: CompileJob) -> Joined<LoadResult> {
         let begin = |stage| {
-            let (inner, module) = (self.inner.clone(), module.clone());
+            let inner = self.inner.clone();
+            let module = module.clone();
             async move { inner.load_or_compile(&module, job, &stage).await }.boxed()
         };
         self.in_flight.join(job.key(&module.digest), begin)
@@ -252,7 +257,9 @@ impl Inner {
         module: &ModuleSource,
         job: CompileJob,
     ) -> Result<Option<ArtifactKind>, ArtifactError> {
-        let (inner, digest, flavor) = (self.clone(), job.key(&module.digest), module.flavor);
+        let inner = self.clone();
+        let digest = job.key(&module.digest);
+        let flavor = module.flavor;
         blocking("reading compiled code", move || {
             let Some(verified) = inner.entries.find(&digest)? else { return Ok(None) };
             let loaded = if job == CompileJob::Baseline {
@@ -283,13 +290,13 @@ impl Inner {
             Err(error @ ArtifactError::OutOfMemory { .. }) if job.mode() == CompileMode::Optimised => error,
             Err(error) => return Err(error),
         };
-        let (Some(source), Some(target)) = (self.source.get(), Target::of_this_node()) else {
-            return Err(local);
-        };
+        let Some(source) = self.source.get() else { return Err(local) };
+        let Some(target) = Target::of_this_node() else { return Err(local) };
         let draft = self.stage_entry().await?;
         // Code has about twice the size of its module. An entry of that size is most likely an earlier version, or another
         // program with the same interpreter.
-        let (inner, size) = (self.clone(), module.bytes.size().saturating_mul(2));
+        let inner = self.clone();
+        let size = module.bytes.size().saturating_mul(2);
         let base = blocking("reading compiled code", move || Ok(inner.entries.nearest(size))).await?;
         let fetched = source.compile(module, &target, base.as_deref(), &draft.code(), stage).await;
         let cause: Arc<dyn Error + Send + Sync> = match fetched {
@@ -314,11 +321,8 @@ impl Inner {
         // The semaphores are never closed.
         let _turn = match job {
             CompileJob::Replacement => self.background.acquire().await,
-            _ => {
-                self.compile_slots
-                    .acquire_many(if module.bytes.size() < LARGE_MODULE_BYTES { 1 } else { self.permits })
-                    .await
-            }
+            _ if module.bytes.size() < LARGE_MODULE_BYTES => self.compile_slots.acquire().await,
+            _ => self.compile_slots.acquire_many(self.permits).await,
         };
         stage.set(Progress::Compiling { done: 0, total: 0 });
         let draft = self.stage_entry().await?;
@@ -346,7 +350,8 @@ impl Inner {
     /// Stores code from a trusted source if the engine accepts it: wasmtime compares its version, its settings and the
     /// processor's features with those in the file.
     async fn adopt(self: &Arc<Self>, draft: StagedEntry, module: &ModuleSource) -> Result<(), ArtifactError> {
-        let (inner, flavor) = (self.clone(), module.flavor);
+        let inner = self.clone();
+        let flavor = module.flavor;
         let checked = blocking("reading compiled code", move || {
             let loaded = inner.load_optimised(&draft.open_trusted()?, flavor);
             Ok(loaded.map(|_| draft).map_err(|error| ArtifactError::Incompatible(format!("{error:#}"))))
@@ -361,11 +366,16 @@ impl Inner {
         module: &ModuleSource,
         job: CompileJob,
     ) -> Result<(), ArtifactError> {
-        let (inner, digest) = (self.clone(), job.key(&module.digest));
-        let replaced = Some(CompileJob::Baseline.key(&module.digest)).filter(|baseline| *baseline != digest);
+        let inner = self.clone();
+        let digest = job.key(&module.digest);
+        let baseline = CompileJob::Baseline.key(&module.digest);
         blocking("storing compiled code", move || {
             inner.entries.complete(draft, &digest)?;
-            replaced.map_or(Ok(()), |baseline| inner.entries.remove(&baseline))
+            // Baseline code is removed only once the optimised code is stored, so that the module always has code.
+            if digest != baseline {
+                inner.entries.remove(&baseline)?;
+            }
+            Ok(())
         })
         .await
     }

@@ -104,9 +104,10 @@ fn run(arguments: &[OsString]) -> Result<(), ChildError> {
     };
     let digest: Digest = parsed(digest)?;
     let memory = parsed(memory)?;
-    let target =
-        std::env::var(TARGET_VARIABLE).ok().map(|text| serde_json::from_str::<Target>(&text)).transpose();
-    let target = target.map_err(ChildError::InvalidTarget)?;
+    let target = match std::env::var(TARGET_VARIABLE) {
+        Ok(json) => Some(serde_json::from_str::<Target>(&json).map_err(ChildError::InvalidTarget)?),
+        Err(_) => None,
+    };
     apply_limits(memory).map_err(failed("setting the compiler's resource limits"))?;
     let (mut module, found) = read_module(mode, memory).map_err(failed("reading the module"))?;
     // A different digest also shows that the node stopped before it had sent the whole module.
@@ -122,7 +123,9 @@ fn run(arguments: &[OsString]) -> Result<(), ChildError> {
     if !fits {
         footprint::exit_out_of_memory(needed);
     }
-    if let (CompileMode::Paged, Some(directory)) = (mode, Path::new(output).parent()) {
+    if mode == CompileMode::Paged
+        && let Some(directory) = Path::new(output).parent()
+    {
         footprint::page_to_file(directory).map_err(failed("creating the compiler's page file"))?;
     }
     progress::start_counting(&module);
@@ -171,7 +174,10 @@ fn apply_limits(memory: u64) -> io::Result<()> {
 pub(super) fn compile(module: &mut [u8], tier: Tier, target: Option<&Target>) -> wasmtime::Result<Vec<u8>> {
     let class = super::engine_class(module);
     sampan_images::rename_candidates(module);
-    let config = target.map_or_else(|| Ok(tier.config(class)), |target| target.config(class))?;
+    let config = match target {
+        Some(target) => target.config(class)?,
+        None => tier.config(class),
+    };
     let engine = Engine::new(&config)?;
     if wasmparser::Parser::is_component(module) {
         engine.precompile_component(module)

@@ -69,7 +69,8 @@ mod tests {
 
     #[tokio::test]
     async fn handlers_are_compiled_for_asynchronous_functions_only_if_they_need_them() {
-        let (directory, engines) = (tempfile::tempdir().unwrap(), crate::engine::Engines::new().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let engines = crate::engine::Engines::new().unwrap();
         let cache = ArtifactCache::open(directory.path(), engines, Compiler::InProcess).unwrap();
         for (part, is_async) in [
             (r#"(import "wasi:clocks/types@0.2.3" (instance))"#, false),

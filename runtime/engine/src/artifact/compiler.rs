@@ -47,8 +47,11 @@ struct RunningGuard(Option<u32>);
 
 impl RunningGuard {
     fn new(child: &Child) -> Self {
-        RUNNING.lock().extend(child.id());
-        Self(child.id())
+        let pid = child.id();
+        if let Some(pid) = pid {
+            RUNNING.lock().push(pid);
+        }
+        Self(pid)
     }
 }
 
@@ -127,14 +130,15 @@ impl Compiler {
                 .await
             }
             Self::Process(process) => {
-                let (mut process, mut cores) = (process.clone(), cores());
+                let mut process = process.clone();
+                let mut cores = cores();
                 if let Some(target) = target {
                     let target = serde_json::to_string(target).map_err(CompilerError::io)?;
                     process.environment.push((child::TARGET_VARIABLE.into(), target.into()));
                     // This machine's own pods keep the other half.
                     cores /= 2;
                 }
-                let run = process.run(module, (mode, cores), output, stage);
+                let run = process.run(module, mode, cores, output, stage);
                 match tokio::time::timeout(COMPILE_TIMEOUT, run).await {
                     Ok(done) => done,
                     Err(_) => Err(CompilerError::TimedOut(COMPILE_TIMEOUT).into()),
@@ -169,14 +173,15 @@ impl CompilerProcess {
     async fn run(
         &self,
         module: &ModuleSource,
-        (mode, cores): (CompileMode, usize),
+        mode: CompileMode,
+        cores: usize,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
         let threads = threads(cores, self.memory.min(footprint::spare()));
-        match self.run_once(module, (mode, threads), output, stage).await {
+        match self.run_once(module, mode, threads, output, stage).await {
             Err(ArtifactError::OutOfMemory { .. }) if threads > 1 => {
-                self.run_once(module, (mode, 1), output, stage).await
+                self.run_once(module, mode, 1, output, stage).await
             }
             done => done,
         }
@@ -185,7 +190,8 @@ impl CompilerProcess {
     async fn run_once(
         &self,
         ModuleSource { digest, bytes: module, .. }: &ModuleSource,
-        (mode, threads): (CompileMode, usize),
+        mode: CompileMode,
+        threads: usize,
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
@@ -196,7 +202,8 @@ impl CompilerProcess {
             }
             ModuleBytes::Memory(bytes) => (Stdio::piped(), bytes.clone()),
             ModuleBytes::File(path) => {
-                let (path, digest) = (path.clone(), *digest);
+                let path = path.clone();
+                let digest = *digest;
                 let opened = tokio::task::spawn_blocking(move || open_verified(&path, &digest)).await;
                 let opened = opened.map_err(ModuleError::read).flatten()?;
                 (Stdio::from(opened), bytes::Bytes::new())
@@ -229,11 +236,19 @@ impl CompilerProcess {
             .args(mode.argument())
             .env_clear()
             .env("RAYON_NUM_THREADS", threads.to_string())
-            .env("MALLOC_ARENA_MAX", "2")
-            .envs(is_portable().then_some((PORTABLE_VARIABLE, "1")))
-            .envs((mode == CompileMode::Paged).then_some(("MIMALLOC_ARENA_RESERVE", "0")))
+            .env("MALLOC_ARENA_MAX", "2");
+        if is_portable() {
+            command.env(PORTABLE_VARIABLE, "1");
+        }
+        if mode == CompileMode::Paged {
+            // mimalloc uses the page file only if it has no arena of its own.
+            command.env("MIMALLOC_ARENA_RESERVE", "0");
+        }
+        if threads == 1 {
             // Returning freed pages at once is slower, and worth it only if memory is scarce.
-            .envs((threads == 1).then_some(("MIMALLOC_PURGE_DELAY", "0")))
+            command.env("MIMALLOC_PURGE_DELAY", "0");
+        }
+        command
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -242,7 +257,7 @@ impl CompilerProcess {
     }
 }
 
-fn cores() -> usize {
+pub(super) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
@@ -267,7 +282,9 @@ fn open_verified(path: &Path, digest: &Digest) -> Result<std::fs::File, ModuleEr
 
 /// Sends the module to the compiler, reads its progress and waits for its end.
 async fn supervise(child: &mut Child, bytes: &[u8], stage: &Stage) -> io::Result<(ExitStatus, String)> {
-    let (input, output, errors) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let input = child.stdin.take();
+    let output = child.stdout.take();
+    let errors = child.stderr.take();
     let feed = async {
         if let Some(mut input) = input {
             // If the compiler exits early, its exit status says why.
@@ -296,6 +313,7 @@ async fn supervise(child: &mut Child, bytes: &[u8], stage: &Stage) -> io::Result
         }
         io::Result::Ok(String::from_utf8_lossy(&message).trim().to_owned())
     };
+    // The pipes are served concurrently, because the compiler blocks on any that is full.
     let ((), (), message, status) = tokio::join!(feed, follow, listen, child.wait());
     Ok((status?, message?))
 }

@@ -102,7 +102,9 @@ pub fn copy_own_code(images: &Path, module: &Digest, target: &Target, output: &P
     let copy = || {
         let engine = Engine::new(&config(EngineClass::Handler)).ok()?;
         let entries = CacheEntries::open(&images.join(super::DIRECTORY), engine_name(&engine)).ok()?;
-        entries.find(module).ok()??.copy_to(&mut File::create(output).ok()?).ok()
+        let code = entries.find(module).ok().flatten()?;
+        let mut file = File::create(output).ok()?;
+        code.copy_to(&mut file).ok()
     };
     Target::of_this_node().as_ref() == Some(target) && copy().is_some()
 }
@@ -171,7 +173,8 @@ mod tests {
         let own = Target::of_this_node().unwrap();
         assert_eq!(adopted, [own.variant()]);
         store.optimise(&image.info.id).await.unwrap();
-        let (images, copy) = (directory.path().join("images"), directory.path().join("copy"));
+        let images = directory.path().join("images");
+        let copy = directory.path().join("copy");
         assert!(copy_own_code(&images, &image.module.digest, &own, &copy));
         store.adopt_code(&image.module.digest, &copy).await.unwrap();
     }

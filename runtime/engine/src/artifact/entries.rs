@@ -71,7 +71,8 @@ impl CacheEntries {
     /// Those of the file system.
     pub(super) fn open(cache: &Path, engine: String) -> io::Result<Self> {
         durable::private_directory(cache)?;
-        let (tmp, directory) = (cache.join("tmp"), cache.join(CODE).join(&engine));
+        let tmp = cache.join("tmp");
+        let directory = cache.join(CODE).join(&engine);
         durable::private_directory(&tmp)?;
         durable::private_directory(&directory)?;
         Ok(Self { directory, tmp, engine, key: NodeKey::open(&cache.join("key"))? })
@@ -119,10 +120,12 @@ impl CacheEntries {
             }
             Err(error) => return Err(error),
         };
-        let mac = bounded::read_small(entry.join(MAC)).or_else(|error| match error.kind() {
-            io::ErrorKind::NotFound => Ok(Vec::new()),
-            _ => Err(error),
-        })?;
+        let mac = match bounded::read_small(entry.join(MAC)) {
+            Ok(mac) => mac,
+            // An empty authentication code fails the check below, which removes the entry.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(error),
+        };
         if !self.key.verifies(&self.name(module), &mut code, &mac)? {
             kept::repaired(entry, "its code was changed, or has another node's key");
             durable::remove(entry)?;
@@ -189,6 +192,7 @@ impl CacheEntries {
         Ok(())
     }
 
+    /// The name under which code is authenticated, so that it is not valid for another module or engine.
     fn name(&self, module: &Digest) -> String {
         format!("{}/{}", self.engine, module.hex())
     }
@@ -208,7 +212,8 @@ mod tests {
     fn an_entry_is_found_until_it_is_tampered_with() {
         let cache = tempfile::tempdir().unwrap();
         let entries = CacheEntries::open(cache.path(), "e".into()).unwrap();
-        let (one, two) = (Digest::of(b"1"), Digest::of(b"2"));
+        let one = Digest::of(b"1");
+        let two = Digest::of(b"2");
         assert!(entries.find(&one).unwrap().is_none());
         add(&entries, &one, b"code of one");
         add(&entries, &two, b"code of two");
@@ -262,7 +267,8 @@ mod tests {
     fn what_no_image_needs_is_removed() {
         let cache = tempfile::tempdir().unwrap();
         let entries = CacheEntries::open(cache.path(), "e".into()).unwrap();
-        let (one, two) = (Digest::of(b"1"), Digest::of(b"2"));
+        let one = Digest::of(b"1");
+        let two = Digest::of(b"2");
         add(&entries, &one, b"code");
         add(&entries, &two, b"code");
         entries.retain(&HashSet::from([two])).unwrap();

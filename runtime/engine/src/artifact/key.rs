@@ -67,7 +67,8 @@ impl NodeKey {
         if found.mode() & 0o077 != 0 || found.uid() != rustix::process::geteuid().as_raw() {
             return Ok(Err(KeyError::Exposed));
         }
-        Ok(kept::read(path)?.unwrap_or_default().try_into().map(Self).map_err(|_| KeyError::WrongLength))
+        let bytes = kept::read(path)?.unwrap_or_default();
+        Ok(bytes.try_into().map(Self).map_err(|_| KeyError::WrongLength))
     }
 
     /// The authentication code of `content` under a name.

@@ -79,7 +79,8 @@ impl VerifiedCode {
 
 /// Whether a component has names that the compiler changes. Its imports would not fit the adapters' resources.
 fn has_candidates(component: &Component) -> bool {
-    let (engine, signature) = (component.engine(), component.component_type());
+    let engine = component.engine();
+    let signature = component.component_type();
     let imports = signature.imports(engine).map(|(name, _)| name);
     let mut names = imports.chain(signature.exports(engine).map(|(name, _)| name));
     names.any(sampan_images::is_like_final)
@@ -144,7 +145,8 @@ pub(crate) mod tests {
 
     #[test]
     fn code_whose_release_candidates_were_not_renamed_is_refused() {
-        let (directory, engine) = (tempfile::tempdir().unwrap(), engine());
+        let directory = tempfile::tempdir().unwrap();
+        let engine = engine();
         for (sign, is_loaded) in [('-', false), ('+', true)] {
             let text = format!(
                 r#"(component (import "wasi:io/poll@0.2.0{sign}rc-2023-11-10" (instance (export "f" (func)))))"#
@@ -159,11 +161,14 @@ pub(crate) mod tests {
 
     #[test]
     fn the_verified_code_runs_although_its_file_was_exchanged() {
-        let (directory, engine) = (tempfile::tempdir().unwrap(), engine());
-        let (path, other) = (directory.path().join("code"), directory.path().join("other"));
-        for (flavor, [checked, forged]) in
-            [(Flavor::CoreP1, [7, 8].map(compiled)), (Flavor::CommandP2, [7, 8].map(compiled_component))]
-        {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = engine();
+        let path = directory.path().join("code");
+        let other = directory.path().join("other");
+        for (flavor, checked, forged) in [
+            (Flavor::CoreP1, compiled(7), compiled(8)),
+            (Flavor::CommandP2, compiled_component(7), compiled_component(8)),
+        ] {
             std::fs::write(&path, checked).unwrap();
             let verified =
                 VerifiedCode::assume_verified(system::loadable(File::open(&path).unwrap()).unwrap());

@@ -25,8 +25,10 @@ impl FunctionCount {
         let before = self.done.fetch_add(1, Relaxed);
         let hundredths = |done: u64| done.saturating_mul(100) / self.total.max(1);
         // The engine adds a few functions of its own.
-        let news = before < self.total && hundredths(before) != hundredths(before + 1);
-        news.then(|| format!("{PROGRESS_PREFIX}{} {}", before + 1, self.total))
+        if before >= self.total || hundredths(before) == hundredths(before + 1) {
+            return None;
+        }
+        Some(format!("{PROGRESS_PREFIX}{} {}", before + 1, self.total))
     }
 }
 

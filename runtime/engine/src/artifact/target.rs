@@ -92,7 +92,11 @@ impl Processor {
     /// This machine's processor, unless it is of another architecture or the system is not Linux: code fits only one system.
     #[must_use]
     pub fn of_this_machine() -> Option<Self> {
-        Architecture::of_this_program().filter(|_| std::env::consts::OS == "linux").and_then(Self::of)
+        // Every target is a Linux machine: a Mac neither takes code from others nor gives them its own.
+        if !crate::system::RUNS_CODE_FOR_LINUX {
+            return None;
+        }
+        Architecture::of_this_program().and_then(Self::of)
     }
 
     fn of(architecture: Architecture) -> Option<Self> {
@@ -146,17 +150,13 @@ impl Target {
     /// This process's engines, with all features of the processor.
     #[must_use]
     pub fn of_this_node() -> Option<Self> {
-        // Every target is a Linux machine: a Mac neither takes code from others nor gives them its own.
-        if !crate::system::RUNS_CODE_FOR_LINUX {
-            return None;
-        }
-        let (processor, layout) = (Processor::of_this_machine()?, Layout::of_this_process());
+        let processor = Processor::of_this_machine()?;
         let flags = processor.flags().iter().zip(detect_features()).filter(|(_, is_present)| *is_present);
         Some(Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             processor,
             features: flags.map(|(flag, _)| (*flag).to_owned()).collect(),
-            reservation: layout.bounded.map(|_| layout.reservation()),
+            reservation: Layout::of_this_process().bounded_reservation(),
         })
     }
 

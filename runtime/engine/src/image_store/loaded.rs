@@ -61,12 +61,7 @@ mod tests {
         let engine =
             wasmtime::Engine::new(&crate::engine::config(crate::engine::EngineClass::Command)).unwrap();
         let module = wasmtime::Module::new(&engine, b"\0asm\x01\0\0\0").unwrap();
-        Artifact {
-            others: Vec::new(),
-            kind: ArtifactKind::CoreCommand(module),
-            flavor: Flavor::CoreP1,
-            config: ImageConfig::default(),
-        }
+        Artifact::new(ArtifactKind::CoreCommand(module), Flavor::CoreP1, ImageConfig::default())
     }
 
     #[test]
@@ -75,7 +70,9 @@ mod tests {
         let ids: Vec<_> = (0..=MAX_UNUSED).map(|n| Digest::of(n.to_string().as_bytes())).collect();
         let first = loaded.insert(ids[0], artifact());
         assert!(Arc::ptr_eq(&first, &loaded.insert(ids[0], artifact())));
-        ids[1..].iter().for_each(|id| drop(loaded.insert(*id, artifact())));
+        for id in &ids[1..] {
+            drop(loaded.insert(*id, artifact()));
+        }
         assert!(loaded.get(&ids[0]).is_some(), "still in use");
         drop(first);
         assert!(loaded.get(&ids[0]).is_none());

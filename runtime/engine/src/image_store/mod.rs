@@ -68,7 +68,9 @@ impl ImageStore {
         tidied(store.library.clear_pulls().map_err(OpenError::from));
         tidied(store.cache.clear().map_err(OpenError::from));
         let volumes = VolumeLibrary::open(store.library.clone())?;
-        if let Err(error) = store.library.repair().and(volumes.repair()) {
+        let images_repaired = store.library.repair();
+        let volumes_repaired = volumes.repair();
+        if let Err(error) = images_repaired.and(volumes_repaired) {
             tracing::error!(error = error.full(), "failed to repair the image store");
         }
         match store.library.modules() {
@@ -117,7 +119,8 @@ impl ImageStore {
     /// # Errors
     /// [`ArtifactError::NotFound`] if no image has the module, [`ArtifactError::Incompatible`] if the code does not fit.
     pub async fn adopt_code(&self, module: &Digest, file: &Path) -> Result<(), ArtifactError> {
-        let (library, wanted) = (self.library.clone(), *module);
+        let library = self.library.clone();
+        let wanted = *module;
         let found = blocking(move || library.module(&wanted)).await;
         let found = found.map_err(ModuleError::library)?;
         let found = found.ok_or_else(|| ArtifactError::NotFound(module.to_string()))?;
@@ -147,7 +150,8 @@ impl ImageStore {
     /// Protects the image with this ID from garbage collection for a duration, or until the node restarts. A zero
     /// duration ends the protection.
     pub fn pin_for(&self, id: &str, duration: Duration) {
-        let (now, mut prefetched) = (Instant::now(), self.prefetched.lock());
+        let now = Instant::now();
+        let mut prefetched = self.prefetched.lock();
         prefetched.insert(id.to_owned(), now + duration.min(MAX_PIN_DURATION));
         prefetched.retain(|_, until| *until > now);
     }
@@ -176,12 +180,14 @@ impl ImageStore {
     /// See [`ArtifactError`].
     pub async fn optimise(&self, image_id: &str) -> Result<Arc<Artifact>, ArtifactError> {
         let (id, stored) = self.find_by_id(image_id).await?;
-        Ok(self.loaded.insert(id, self.compile(&stored, Tier::Optimised).await?))
+        let artifact = self.compile(&stored, Tier::Optimised).await?;
+        Ok(self.loaded.insert(id, artifact))
     }
 
     /// Loads the code of all of an image's components, one after the other; `least` is the slowest acceptable tier.
     async fn compile(&self, stored: &StoredImage, least: Tier) -> Result<Artifact, ArtifactError> {
-        let (library, image) = (self.library.clone(), stored.clone());
+        let library = self.library.clone();
+        let image = stored.clone();
         match blocking(move || library.check(&image)).await {
             Ok(()) => {}
             Err(error @ LibraryError::Damaged(_)) => return Err(ModuleError::library(error).into()),
@@ -216,7 +222,8 @@ impl ImageStore {
         let id: Digest = image_id.parse().map_err(|_| unknown())?;
         let library = self.library.clone();
         let found = blocking(move || library.find_by_id(&id)).await;
-        Ok((id, found.map_err(ModuleError::library)?.ok_or_else(unknown)?))
+        let stored = found.map_err(ModuleError::library)?.ok_or_else(unknown)?;
+        Ok((id, stored))
     }
 
     async fn compile_and_cache(
@@ -256,7 +263,8 @@ impl ArtifactSource for ImageStore {
     }
 
     async fn named(&self, name: &str) -> Result<Arc<Artifact>, ArtifactSourceError> {
-        let (library, wanted) = (self.library.clone(), name.to_owned());
+        let library = self.library.clone();
+        let wanted = name.to_owned();
         let found = blocking(move || library.find(&wanted)).await?;
         let stored = found.ok_or_else(|| ArtifactSourceError::UnknownImage(name.to_owned()))?;
         self.artifact(&stored.info.id).await
@@ -274,7 +282,8 @@ impl ArtifactSource for ImageStore {
 #[async_trait]
 impl ImageService for ImageStore {
     async fn status(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
-        let (library, wanted) = (self.library.clone(), reference.to_owned());
+        let library = self.library.clone();
+        let wanted = reference.to_owned();
         let found = blocking(move || library.find(&wanted)).await;
         Ok(found.map_err(|error| error.for_kubelet(reference))?.map(|stored| stored.info))
     }
@@ -299,7 +308,8 @@ impl ImageService for ImageStore {
         let library = self.library.clone();
         let listed = blocking(move || library.list()).await;
         let listed = listed.map_err(|error| ImageError::Store(error.full()))?;
-        let (now, prefetched) = (Instant::now(), self.prefetched.lock());
+        let now = Instant::now();
+        let prefetched = self.prefetched.lock();
         let info = |StoredImage { mut info, .. }| {
             info.pinned |= prefetched.get(&info.id).is_some_and(|until| *until > now);
             info
@@ -308,7 +318,9 @@ impl ImageService for ImageStore {
     }
 
     async fn remove(&self, reference: &str) -> Result<(), ImageError> {
-        let (library, cache, loaded) = (self.library.clone(), self.cache.clone(), self.loaded.clone());
+        let library = self.library.clone();
+        let cache = self.cache.clone();
+        let loaded = self.loaded.clone();
         let wanted = reference.to_owned();
         let removed = blocking(move || {
             if library.remove(&wanted)? {

@@ -123,7 +123,11 @@ impl CpuAccount {
     /// The effect of its limit so far; `None` if it has never run under one.
     #[must_use]
     pub(crate) fn throttling(&self) -> Option<CpuThrottling> {
-        Some(self.throttling.lock().counters).filter(|counters| counters.periods > 0)
+        let counters = self.throttling.lock().counters;
+        if counters.periods == 0 {
+            return None;
+        }
+        Some(counters)
     }
 
     /// The time until the container may run again under its limit; `None` if it may now.
@@ -152,13 +156,21 @@ impl CpuAccount {
 #[derive(Debug)]
 pub(crate) struct FairScheduler {
     start: Instant,
-    /// The greatest weights of the current and the previous window: window, weight, previous weight.
-    greatest: Mutex<(u64, u64, u64)>,
+    greatest: Mutex<GreatestWeights>,
+}
+
+/// The greatest weights that ran in the current [`ACTIVE_WINDOW`] and in the one before it.
+#[derive(Debug, Default)]
+struct GreatestWeights {
+    /// The number of the current window.
+    window: u64,
+    current: u64,
+    previous: u64,
 }
 
 impl Default for FairScheduler {
     fn default() -> Self {
-        Self { start: Instant::now(), greatest: Mutex::new((0, 0, 0)) }
+        Self { start: Instant::now(), greatest: Mutex::default() }
     }
 }
 
@@ -171,15 +183,13 @@ impl FairScheduler {
     fn visit(&self, weight: u64) -> u64 {
         let window = self.now() / u64::try_from(ACTIVE_WINDOW.as_nanos()).unwrap_or(1);
         let mut greatest = self.greatest.lock();
-        let (current, weights, previous) = *greatest;
-        if window != current {
-            let previous = if window == current + 1 { weights } else { 0 };
-            *greatest = (window, weight, previous);
-            return weight.max(previous);
+        if window != greatest.window {
+            greatest.previous = if window == greatest.window + 1 { greatest.current } else { 0 };
+            greatest.current = 0;
+            greatest.window = window;
         }
-        let weights = weights.max(weight);
-        *greatest = (current, weights, previous);
-        weights.max(previous)
+        greatest.current = greatest.current.max(weight);
+        greatest.current.max(greatest.previous)
     }
 }
 
@@ -233,12 +243,15 @@ impl<F: Future> CpuMetered<F> {
 
     /// Polls the guest until it waits for something, or its turn is over.
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let (account, begun, mut before) = (&self.account, Instant::now(), 0);
+        let account = &self.account;
+        let begun = Instant::now();
+        let mut before = 0;
         let outer = TURN_ENDS.replace(Some(begun + Duration::from_nanos(TIME_SLICE.unsigned_abs())));
         loop {
             let polled = account.owner().run(|| self.inner.as_mut().poll(cx));
             let elapsed = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
-            let ran = elapsed - std::mem::replace(&mut before, elapsed);
+            let ran = elapsed - before;
+            before = elapsed;
             account.node().record_cpu_time(ran);
             // Polling a guest that waits does no harm, and is over at once.
             if polled.is_ready()
@@ -298,7 +311,8 @@ mod tests {
     /// Runs a busy loop of `slice` ns turns for `wall` ns under the bucket; returns the CPU time used.
     fn busy(millis: u64, slice: u64, wall: u64) -> u64 {
         let mut bucket = TokenBucket { tokens: 0, last: 0 };
-        let (mut now, mut used) = (0, 0);
+        let mut now = 0;
+        let mut used = 0;
         while now < wall {
             now += slice;
             used += slice;
@@ -331,7 +345,8 @@ mod tests {
 
     #[test]
     fn cpu_time_is_shared_by_weight() {
-        let (mut light, mut heavy) = (Deficit::default(), Deficit::default());
+        let mut light = Deficit::default();
+        let mut heavy = Deficit::default();
         let mut ran = [0_u64; 2];
         for _ in 0..10_000 {
             for (index, (deficit, weight)) in [(&mut light, 100), (&mut heavy, 400)].into_iter().enumerate() {

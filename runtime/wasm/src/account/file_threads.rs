@@ -56,7 +56,8 @@ impl FileThreads {
     /// When tokio cannot create a runtime.
     pub(crate) fn new() -> io::Result<Self> {
         let threads = Arc::new(AtomicUsize::new(0));
-        let (started, stopped) = (threads.clone(), threads.clone());
+        let started = threads.clone();
+        let stopped = threads.clone();
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(MAX_THREADS)
             .thread_keep_alive(KEEP_ALIVE)
@@ -69,7 +70,8 @@ impl FileThreads {
                 stopped.fetch_sub(1, Relaxed);
             })
             .build()?;
-        let (handle, abandoned_calls) = (runtime.handle().clone(), watch::Sender::new(0));
+        let handle = runtime.handle().clone();
+        let abandoned_calls = watch::Sender::new(0);
         Ok(Self(Arc::new(Pool { runtime: Some(runtime), handle, abandoned_calls, threads })))
     }
 
@@ -90,7 +92,8 @@ impl FileThreads {
         T: Send + 'static,
         W: FnOnce() -> io::Result<T> + Send + 'static,
     {
-        let ((done, result), owner) = (oneshot::channel(), Owner::current());
+        let (done, result) = oneshot::channel();
+        let owner = Owner::current();
         self.spawn(Box::new(move || drop(done.send(owner.run(work)))));
         async { result.await.map_err(io::Error::other)? }
     }
@@ -147,6 +150,7 @@ impl Drop for PendingCall<'_> {
         if let Some(threads) = self.0 {
             let abandoned_calls = threads.0.abandoned_calls.clone();
             abandoned_calls.send_modify(|count| *count += 1);
+            // The queue is first in, first out, so this runs only after the abandoned work has left it.
             threads.spawn(Box::new(move || abandoned_calls.send_modify(|count| *count -= 1)));
         }
     }
@@ -163,7 +167,7 @@ pub(crate) struct Workload {
 impl Workload {
     pub(crate) fn of(namespace: &str, config: &ContainerConfig) -> Self {
         Self {
-            names: [namespace, &config.name, &config.image].map(str::to_owned),
+            names: [namespace.to_owned(), config.name.clone(), config.image.clone()],
             mounts: config.mounts.iter().map(|mount| mount.host_path.clone()).collect(),
         }
     }
@@ -235,13 +239,16 @@ mod tests {
     async fn calls_that_hang_are_bounded_for_a_container_and_for_its_successors() {
         let mount = Arc::new(RwLock::new(()));
         let workload = |path: &str| Workload { names: Default::default(), mounts: vec![path.into()] };
-        let (hung, abandoned, now) = (mount.write(), AbandonedThreads::default(), Instant::now());
+        let hung = mount.write();
+        let abandoned = AbandonedThreads::default();
+        let now = Instant::now();
         let pools = [FileThreads::new().unwrap(), FileThreads::new().unwrap()];
         for pool in &pools {
             assert_eq!(abandoned.admit(&workload("/hung"), now + BLOCKED_AFTER), Ok(()));
             // Each call is abandoned once it has begun, as by a probe's timeout.
             for count in 1..=100 {
-                let (mount, (begin, begun)) = (mount.clone(), oneshot::channel());
+                let mount = mount.clone();
+                let (begin, begun) = oneshot::channel();
                 let block = move || drop((begin.send(()), mount.read()));
                 let mut call = Box::pin(pool.enter(async { tokio::task::spawn_blocking(block).await }));
                 if count <= MAX_THREADS {

@@ -56,7 +56,11 @@ impl MemoryFiles {
         let stats =
             self.volumes.directories.iter().filter_map(|path| sampan_util::disk::DiskUsage::of(path).ok());
         let usage: u64 = stats.map(|disk| disk.used + disk.inodes_used * INODE_BYTES).sum();
-        (usage.abs_diff(measured.file_system) >= REMEASURE_BYTES.max(measured.bytes / 64)).then_some(usage)
+        let threshold = REMEASURE_BYTES.max(measured.bytes / 64);
+        if usage.abs_diff(measured.file_system) < threshold {
+            return None;
+        }
+        Some(usage)
     }
 
     /// Whether [`Self::check`] would neither measure the volumes nor wait for their measurement.
@@ -73,11 +77,13 @@ impl MemoryFiles {
         let Some(file_system) = self.changed_usage(&measured) else { return Ok(()) };
         let unlinked = self.volumes.directories.iter().map(|directory| (self.unlinked)(directory));
         let unlinked: u64 = unlinked.map(|(bytes, files)| bytes + files * INODE_BYTES).sum();
-        let bytes = size(self.volumes.directories.clone()) + unlinked;
-        let before = std::mem::replace(&mut *measured, Measurement { file_system, bytes }).bytes;
+        let bytes = size(&self.volumes.directories) + unlinked;
+        let before = measured.bytes;
+        *measured = Measurement { file_system, bytes };
         self.node.record(before, bytes);
         if bytes > before && bytes > self.cap() {
-            let (used, cap) = (bytes >> 10, self.cap() >> 10);
+            let used = bytes >> 10;
+            let cap = self.cap() >> 10;
             return Err(OutOfMemory(format!(
                 "the pod's volumes in memory hold {used} KiB, and may have {cap} KiB"
             )));
@@ -93,10 +99,10 @@ impl Drop for MemoryFiles {
 }
 
 /// The memory of all files in these directories. Symbolic links are not followed.
-fn size(directories: Vec<PathBuf>) -> u64 {
+fn size(directories: &[PathBuf]) -> u64 {
     let mut bytes = 0;
     for directory in directories {
-        sampan_util::tree::walk(&directory, &mut |entry| bytes += INODE_BYTES + entry.allocated);
+        sampan_util::tree::walk(directory, &mut |entry| bytes += INODE_BYTES + entry.allocated);
     }
     bytes
 }

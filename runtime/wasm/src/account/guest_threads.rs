@@ -22,7 +22,8 @@ impl GuestThreads {
     /// # Errors
     /// When threads cannot be started.
     pub(crate) fn start(workers: usize) -> std::io::Result<Self> {
-        let (batch, http) = (runtime("sampan-batch", workers)?, runtime("sampan-http", workers)?);
+        let batch = runtime("sampan-batch", workers)?;
+        let http = runtime("sampan-http", workers)?;
         Ok(Self { batch: batch.handle().clone(), http: http.handle().clone(), runtimes: vec![batch, http] })
     }
 

@@ -38,7 +38,10 @@ thread_local! {
 }
 
 fn counter(tag: Tag) -> Option<&'static AtomicU64> {
-    COUNTERS.get((tag & ((1 << INDEX_BITS) - 1)) as usize).filter(|_| tag != UNCOUNTED)
+    if tag == UNCOUNTED {
+        return None;
+    }
+    COUNTERS.get((tag & ((1 << INDEX_BITS) - 1)) as usize)
 }
 
 /// The value of a tag's counter without any bytes.
@@ -55,17 +58,25 @@ fn count(tag: Tag, allocated: usize, freed: usize) {
     if tag == CURRENT.get() {
         change += BATCH.take();
         if change.unsigned_abs() < BATCH_BYTES {
-            return BATCH.set(change);
+            BATCH.set(change);
+            return;
         }
     }
     add_to_counter(tag, change);
 }
 
 fn add_to_counter(tag: Tag, change: i64) {
-    let Some(counter) = counter(tag).filter(|_| change != 0) else { return };
+    if change == 0 {
+        return;
+    }
+    let Some(counter) = counter(tag) else { return };
     // This fails if the heap no longer exists.
     let _ = counter.fetch_update(Relaxed, Relaxed, |value| {
-        (value >> BYTES_BITS == u64::from(tag >> INDEX_BITS)).then(|| value.wrapping_add_signed(change))
+        let generation = value >> BYTES_BITS;
+        if generation != u64::from(tag >> INDEX_BITS) {
+            return None;
+        }
+        Some(value.wrapping_add_signed(change))
     });
 }
 
@@ -85,8 +96,15 @@ impl Heap {
     /// An empty heap. There are counters for ten times as many heaps as a node can have containers.
     pub(crate) fn new() -> Self {
         let (reusable, next) = &mut *UNUSED.lock();
-        let fresh = || (*next < 1 << INDEX_BITS).then(|| std::mem::replace(next, *next + 1));
-        let tag = reusable.pop().or_else(fresh).unwrap_or(UNCOUNTED);
+        let tag = match reusable.pop() {
+            Some(tag) => tag,
+            None if *next < 1 << INDEX_BITS => {
+                let fresh = *next;
+                *next += 1;
+                fresh
+            }
+            None => UNCOUNTED,
+        };
         if let Some(counter) = counter(tag) {
             counter.store(zero(tag), Relaxed);
         }
@@ -233,7 +251,8 @@ mod tests {
 
     #[test]
     fn an_allocation_is_credited_to_its_owner_wherever_it_is_resized_or_freed() {
-        let (heap, other) = (Heap::new(), Heap::new());
+        let heap = Heap::new();
+        let other = Heap::new();
         let mut bytes = heap.owner().run(|| vec![0_u8; 1000]);
         let _own = std::hint::black_box(vec![1_u8; 500]);
         assert_eq!(heap.bytes(), 1000);

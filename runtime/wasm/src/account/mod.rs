@@ -121,6 +121,14 @@ struct Usage {
     peak: u64,
 }
 
+impl Usage {
+    /// The bytes up to which further instances are admitted. An eighth of the limit stays free for the growth of those
+    /// that run.
+    fn admission_limit(&self) -> u64 {
+        self.limit - self.limit / 8
+    }
+}
+
 /// All that a container holds.
 pub(crate) struct Account {
     node: Arc<NodeAccount>,
@@ -144,8 +152,9 @@ pub(crate) struct Account {
     pub instances_changed: Notify,
     /// Notified when idle instances must end, because their memory or descriptors are needed.
     pub reclaim: Notify,
-    /// Cancelled when the container must end for lack of memory, with the reason.
-    killed: (CancellationToken, OnceLock<String>),
+    /// Cancelled when the container must end for lack of memory.
+    killed: CancellationToken,
+    kill_reason: OnceLock<String>,
     warn: WarningSink,
 }
 
@@ -173,7 +182,8 @@ impl Account {
             handlers: node.handlers.share(),
             instances_changed: Notify::new(),
             reclaim: Notify::new(),
-            killed: Default::default(),
+            killed: CancellationToken::new(),
+            kill_reason: OnceLock::new(),
             warn,
         });
         account.set_resources(&config.resources);
@@ -270,7 +280,7 @@ impl Account {
     pub(crate) fn fits_instances(&self, count: u64) -> Result<(), Shortage> {
         let usage = self.usage.lock();
         let total = count * usage.expected + self.heap.bytes();
-        if usage.expected == 0 || total > usage.limit - usage.limit / 8 {
+        if usage.expected == 0 || total > usage.admission_limit() {
             Err(Shortage::MemoryLimit)
         } else if total.saturating_sub(usage.request) > self.node.free() {
             Err(Shortage::NodeMemory)
@@ -290,19 +300,20 @@ impl Account {
     /// Whether its memory has room for another connection.
     pub(crate) fn has_room_for_connection(&self) -> bool {
         let usage = self.usage.lock();
-        let (bytes, is_first) = (self.connection_bytes(&usage), usage.connections == 0);
+        let bytes = self.connection_bytes(&usage);
+        let is_first = usage.connections == 0;
         is_first || (bytes < self.connection_allowance(&usage) && bytes < self.node.free())
     }
 
     /// Returns the reason when the container must end for lack of memory.
     pub(crate) async fn killed(&self) -> String {
-        self.killed.0.cancelled().await;
-        self.killed.1.get().cloned().unwrap_or_default()
+        self.killed.cancelled().await;
+        self.kill_reason.get().cloned().unwrap_or_default()
     }
 
     /// Whether the container must end for lack of memory.
     pub(crate) fn is_killed(&self) -> bool {
-        self.killed.1.get().is_some()
+        self.kill_reason.get().is_some()
     }
 
     /// Measures its pod's volumes in memory if they have changed, and ends the container if they have grown too large.
@@ -313,7 +324,11 @@ impl Account {
 
     /// Starts [`Self::check_files`] on the container's threads: it takes long for many files, and other guests need this one.
     fn start_checking_files(self: &Arc<Self>) {
-        if self.is_memory_counted() || self.is_measuring.swap(true, Relaxed) {
+        if self.is_memory_counted() {
+            return;
+        }
+        let was_measuring = self.is_measuring.swap(true, Relaxed);
+        if was_measuring {
             return;
         }
         let account = self.clone();
@@ -331,8 +346,9 @@ impl Account {
     }
 
     fn kill(&self, reason: String) {
-        self.killed.1.get_or_init(|| reason);
-        self.killed.0.cancel();
+        // The reason is set first, so that a task which the cancellation wakes finds it.
+        self.kill_reason.get_or_init(|| reason);
+        self.killed.cancel();
     }
 
     /// The bytes that count against its limit.
@@ -352,9 +368,10 @@ impl Account {
     fn sync_with_node(&self, usage: &mut Usage) -> u64 {
         let connections = self.connection_bytes(usage);
         let used = self.guest_bytes(usage) + connections;
-        self.node
-            .record_connections(std::mem::replace(&mut usage.charged_connections, connections), connections);
-        self.node.record(std::mem::replace(&mut usage.charged, used), used);
+        self.node.record_connections(usage.charged_connections, connections);
+        usage.charged_connections = connections;
+        self.node.record(usage.charged, used);
+        usage.charged = used;
         usage.peak = usage.peak.max(used);
         used
     }
@@ -392,9 +409,11 @@ pub(crate) struct ConnectionAccount(Arc<Account>);
 impl ConnectionAccount {
     /// Runs the connection and counts its buffers. Ends it early if it makes them grow to twice the allowance.
     pub(crate) async fn run(&self, connection: impl Future<Output = ()>) {
-        let (account, mut connection) = (&self.0, std::pin::pin!(connection));
+        let account = &self.0;
+        let mut connection = std::pin::pin!(connection);
         std::future::poll_fn(|cx| {
-            let (heap, before) = (&account.connection_heap, account.connection_heap.bytes());
+            let heap = &account.connection_heap;
+            let before = heap.bytes();
             let polled = heap.owner().run(|| connection.as_mut().poll(cx));
             if heap.bytes() > before + DESCRIPTOR_BYTES / 2 {
                 let mut usage = account.usage.lock();

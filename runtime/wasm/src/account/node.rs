@@ -49,8 +49,9 @@ impl Default for Budget {
                 available: available.saturating_add(sampan_engine::artifact::memory_of_compilers()),
             }
         };
+        let total = sampan_resources::memory().total;
         Self {
-            memory: Some(sampan_resources::memory().total).filter(|total| *total > 0).unwrap_or(u64::MAX),
+            memory: if total == 0 { u64::MAX } else { total },
             descriptors: sampan_resources::limits::descriptors(),
             measure: Arc::new(measure),
         }
@@ -182,7 +183,9 @@ impl NodeAccount {
     /// The most that the machine can give to guests now: other programs may have taken the memory.
     fn machine_ceiling(&self) -> u64 {
         let mut cached = self.machine_ceiling.lock();
-        if let Some((_, ceiling)) = cached.filter(|(measured, _)| measured.elapsed() < MEASUREMENT_TTL) {
+        if let Some((measured, ceiling)) = *cached
+            && measured.elapsed() < MEASUREMENT_TTL
+        {
             return ceiling;
         }
         let Memory { total, available } = (self.budget.measure)();
@@ -200,7 +203,9 @@ impl NodeAccount {
     pub(super) fn reclaim_idle(&self) -> bool {
         let mut containers = self.containers();
         containers.retain(|account| account.usage.lock().idle > 0);
-        containers.iter().for_each(|account| account.reclaim.notify_waiters());
+        for account in &containers {
+            account.reclaim.notify_waiters();
+        }
         !containers.is_empty()
     }
 
@@ -235,7 +240,8 @@ impl NodeAccount {
             if usage.instances == 0 {
                 continue;
             }
-            if account.killed.0.is_cancelled() && wanted.is_none() {
+            // A container that was killed is about to free its memory, so no other has to end yet.
+            if account.killed.is_cancelled() && wanted.is_none() {
                 return None;
             }
             let rank = eviction_rank(used, usage.request, account.priority);
@@ -261,11 +267,13 @@ impl NodeAccount {
     pub(crate) fn record_cpu_time(&self, nanoseconds: u64) {
         let unreported = UNREPORTED_CPU.get() + nanoseconds;
         if unreported < CHECK_INTERVAL.0 {
-            return UNREPORTED_CPU.set(unreported);
+            UNREPORTED_CPU.set(unreported);
+            return;
         }
         UNREPORTED_CPU.set(0);
         let unreported = unreported.cast_signed();
-        if self.until_check.fetch_sub(unreported, Relaxed) <= unreported {
+        let remaining = self.until_check.fetch_sub(unreported, Relaxed);
+        if remaining <= unreported {
             Owner::NODE.run(|| self.check_machine());
         }
     }
@@ -277,7 +285,8 @@ impl NodeAccount {
         self.until_check.store(interval.clamp(CHECK_INTERVAL.0, CHECK_INTERVAL.1).cast_signed(), Relaxed);
         // If another program has taken the memory, ending small containers would not help.
         if available < critical
-            && let Some(victim) = self.select_oom_victim(None).filter(|victim| victim.used() >= critical)
+            && let Some(victim) = self.select_oom_victim(None)
+            && victim.used() >= critical
         {
             victim.kill(self.oom_message(victim.used()));
         }

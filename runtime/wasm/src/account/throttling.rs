@@ -26,7 +26,8 @@ impl Throttling {
         let nanos = debt.map_or(0, |debt| u64::try_from(debt.as_nanos()).unwrap_or(u64::MAX));
         let until = now.saturating_add(nanos);
         let count = |next: &mut u64| {
-            let (first, end) = ((now / PERIOD).max(*next), until / PERIOD + 1);
+            let first = (now / PERIOD).max(*next);
+            let end = until / PERIOD + 1;
             *next = end.max(*next);
             end.saturating_sub(first)
         };

@@ -48,7 +48,8 @@ impl WaitQueue {
         mut attempt: impl FnMut() -> Result<T, Shortage>,
     ) -> T {
         self.length.fetch_add(1, SeqCst);
-        let (_waiting, since) = (WaiterGuard(self), Instant::now());
+        let _waiting = WaiterGuard(self);
+        let since = Instant::now();
         let _first = self.first.lock().await;
         loop {
             // The future is created before the attempt, so that it also sees a change that comes during the attempt.

@@ -46,7 +46,10 @@ impl Handle {
         let bytes = read_into_vec(most, |buffer| system::read_cached(self, buffer, offset)).ok()?;
         // Programs take a short read of a regular file for its end.
         let end = offset.saturating_add(bytes.len() as u64);
-        (bytes.len() == most || end >= self.metadata().ok()?.len()).then_some(bytes)
+        if bytes.len() < most && end < self.metadata().ok()?.len() {
+            return None;
+        }
+        Some(bytes)
     }
 }
 
@@ -69,7 +72,8 @@ mod tests {
     fn a_file_in_memory_is_opened_read_and_written_while_all_threads_are_blocked() {
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
         std::fs::write(directory.path().join("file"), "text").unwrap();
-        let (root, stall) = (mount(directory.path()), Arc::new(parking_lot::Mutex::new(())));
+        let root = mount(directory.path());
+        let stall = Arc::new(parking_lot::Mutex::new(()));
         let _stalled = stall.lock();
         for stall in std::iter::repeat_n(stall.clone(), 64) {
             drop(root.volume.threads.start(move || {

@@ -49,10 +49,18 @@ impl NameFiles {
 }
 
 fn resolv_conf(dns: &DnsConfig) -> String {
-    let line =
-        |name, values: &[String]| (!values.is_empty()).then(|| format!("{name} {}\n", values.join(" ")));
-    let servers = dns.servers.iter().map(|server| format!("nameserver {server}\n"));
-    let servers =
-        servers.chain(dns.servers.is_empty().then(|| "# The name servers are the node's.\n".to_owned()));
-    line("search", &dns.searches).into_iter().chain(servers).chain(line("options", &dns.options)).collect()
+    let mut lines = Vec::new();
+    if !dns.searches.is_empty() {
+        lines.push(format!("search {}\n", dns.searches.join(" ")));
+    }
+    for server in &dns.servers {
+        lines.push(format!("nameserver {server}\n"));
+    }
+    if dns.servers.is_empty() {
+        lines.push("# The name servers are the node's.\n".to_owned());
+    }
+    if !dns.options.is_empty() {
+        lines.push(format!("options {}\n", dns.options.join(" ")));
+    }
+    lines.concat()
 }

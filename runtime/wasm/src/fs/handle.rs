@@ -95,7 +95,9 @@ impl Handle {
 
     /// A file that was opened in this directory. Blocking.
     pub(crate) fn adopt(&self, file: File) -> io::Result<Self> {
-        let (about, file, volume) = (file.metadata()?, Arc::new(file), &self.volume);
+        let about = file.metadata()?;
+        let file = Arc::new(file);
+        let volume = &self.volume;
         let kind = match about.file_type() {
             found if found.is_dir() => FileKind::Directory,
             found if found.is_file() => FileKind::Regular,
@@ -109,11 +111,15 @@ impl Handle {
             volume.register(&file);
             let single = volume.single_files.iter().find(|(single, _)| *single == identity(&about));
             quota = single.map(|(_, quota)| quota).or(volume.quota.as_ref());
-            quota.inspect(|quota| quota.opened(&about));
+            if let Some(quota) = quota {
+                quota.opened(&about);
+            }
         }
         let closing_blocks = !is_local && matches!(kind, FileKind::Regular | FileKind::Device);
+        let closer =
+            if closing_blocks { Closer(Some((file.clone(), volume.threads.clone()))) } else { Closer(None) };
         Ok(Self {
-            _closer: Closer(closing_blocks.then(|| (file.clone(), volume.threads.clone()))),
+            _closer: closer,
             quota: quota.map(|quota| (quota.clone(), identity(&about))),
             file,
             volume: volume.clone(),
@@ -183,11 +189,11 @@ impl Handle {
         if self.kind == FileKind::Pipe {
             // A pipe that is not open for writing never gets ready for it.
             let write = || (&*self.file).write(&bytes);
-            return match write() {
-                Err(error) if is_transient(&error) => self.when_ready(Interest::WRITABLE, write).await,
-                result => result,
-            }
-            .map(|count| (count, 0));
+            let count = match write() {
+                Err(error) if is_transient(&error) => self.when_ready(Interest::WRITABLE, write).await?,
+                result => result?,
+            };
+            return Ok((count, 0));
         }
         if self.is_write_immediate(bytes.len()) {
             let written = self.write_uncounted(position, &bytes)?;
@@ -224,7 +230,8 @@ impl Handle {
     /// Appends all bytes to a regular file. Blocking.
     pub(crate) fn append(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            bytes = bytes.get(self.write_once(Position::End, bytes)?.0..).unwrap_or_default();
+            let (count, _) = self.write_once(Position::End, bytes)?;
+            bytes = bytes.get(count..).unwrap_or_default();
         }
         Ok(())
     }
@@ -249,20 +256,27 @@ impl Handle {
             }
             _ => self.write_uncounted(position, bytes)?,
         };
-        self.volume.wrote().map(|()| written)
+        self.volume.wrote()?;
+        Ok(written)
     }
 
     fn write_uncounted(&self, position: Position, bytes: &[u8]) -> io::Result<(usize, u64)> {
-        let (mut appends, mut file) = (self.appends.lock(), &*self.file);
-        if *appends != (position == Position::End) {
+        let mut appends = self.appends.lock();
+        let mut file = &*self.file;
+        let must_append = position == Position::End;
+        if *appends != must_append {
             rustix::fs::fcntl_setfl(file, rustix::fs::fcntl_getfl(file)? ^ OFlags::APPEND)?;
-            *appends = !*appends;
+            *appends = must_append;
         }
         let (count, end) = match position {
             Position::At(offset) => {
-                file.write_at(bytes, offset).map(|count| (count, offset + count as u64))?
+                let count = file.write_at(bytes, offset)?;
+                (count, offset + count as u64)
             }
-            Position::End => (file.write(bytes)?, file.stream_position().unwrap_or(0)),
+            Position::End => {
+                let count = file.write(bytes)?;
+                (count, file.stream_position().unwrap_or(0))
+            }
         };
         if count == 0 && !bytes.is_empty() { Err(ErrorKind::WriteZero.into()) } else { Ok((count, end)) }
     }

@@ -48,7 +48,8 @@ pub(crate) fn keep(
     directory: &Path,
     file: File,
 ) -> io::Result<Arc<Handle>> {
-    mount(files, volumes, directory)?.0.adopt(file).map(Arc::new)
+    let (root, _) = mount(files, volumes, directory)?;
+    root.adopt(file).map(Arc::new)
 }
 
 /// Opens a directory in order to change it. Creates it and its parents, durably, unless they exist.
@@ -67,9 +68,11 @@ pub(crate) fn writable_directory(
     for name in rest.iter().map(Path::new) {
         match parent.create_directory(name) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            created => created.and_then(|()| parent.sync_all())?,
+            Err(error) => return Err(error),
+            Ok(()) => parent.sync_all()?,
         }
-        parent = parent.adopt(open(&parent, name, libc::O_DIRECTORY)?.ok_or(ErrorKind::NotFound)?)?;
+        let child = open(&parent, name, libc::O_DIRECTORY)?.ok_or(ErrorKind::NotFound)?;
+        parent = parent.adopt(child)?;
     }
     Ok(parent)
 }
@@ -80,7 +83,7 @@ pub(crate) fn file(directory: &File, name: &str) -> io::Result<Option<File>> {
     let Some(file) = open(directory, name.as_ref(), libc::O_NONBLOCK | libc::O_NOCTTY)? else {
         return Ok(None);
     };
-    Ok(file.metadata()?.is_file().then_some(file))
+    if file.metadata()?.is_file() { Ok(Some(file)) } else { Ok(None) }
 }
 
 /// Reads a regular file of at most `limit` bytes; `None` if the directory has none of this name.

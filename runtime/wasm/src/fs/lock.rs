@@ -18,7 +18,8 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_mi
 /// # Errors
 /// `ResourceBusy` after the timeout.
 pub(crate) async fn exclusive(file: &Arc<Handle>) -> io::Result<()> {
-    let (begun, mut pause) = (Instant::now(), RETRY.0);
+    let begun = Instant::now();
+    let mut pause = RETRY.0;
     loop {
         match file.run_briefly(File::try_lock).await? {
             Err(TryLockError::WouldBlock) if begun.elapsed() < TIMEOUT => tokio::time::sleep(pause).await,

@@ -10,6 +10,7 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use super::inside;
 use super::plan::{Entry, FileGroup, Plan, Root};
 use super::preopen::{MaterialisedFiles, Preopen, with_path};
+use super::quota::identity;
 use crate::system::open_without_links;
 
 /// The directory for temporary files.
@@ -27,8 +28,10 @@ pub(crate) fn materialise(
     image: Option<&Path>,
 ) -> io::Result<MaterialisedFiles> {
     fs::create_dir_all(own)?;
-    let (mut made, own) = (MaterialisedFiles::default(), &own.canonicalize()?);
-    let image = image.filter(|_| !matches!(plan.root, Root::Mounted(_)));
+    let mut made = MaterialisedFiles::default();
+    let own = &own.canonicalize()?;
+    // A mount at `/` hides the image's files.
+    let image = if matches!(plan.root, Root::Mounted(_)) { None } else { image };
     if let Some(archive) = image {
         unpack(archive, plan, own)?;
     }
@@ -43,7 +46,9 @@ pub(crate) fn materialise(
             read_only: entry.read_only,
         });
     }
-    made.preopens.extend(temporary(plan, own)?);
+    if let Some(preopen) = temporary(plan, own)? {
+        made.preopens.push(preopen);
+    }
     for (index, group) in plan.files.iter().enumerate() {
         // A directory of its own would hide the working directory, and be read-only like its files.
         let in_root =
@@ -66,7 +71,10 @@ fn temporary(plan: &Plan, own: &Path) -> io::Result<Option<Preopen>> {
         fs::remove_file(&host)?;
     }
     fs::create_dir_all(&host)?;
-    Ok((plan.root != Root::Writable).then(|| Preopen { host, guest: TEMPORARY.to_owned(), read_only: false }))
+    if plan.root == Root::Writable {
+        return Ok(None);
+    }
+    Ok(Some(Preopen { host, guest: TEMPORARY.to_owned(), read_only: false }))
 }
 
 /// Unpacks an image's files as the root directory. Mounted files replace the image's.
@@ -75,6 +83,7 @@ fn unpack(archive: &Path, plan: &Plan, own: &Path) -> io::Result<()> {
     if root.exists() {
         return Ok(());
     }
+    // The directory gets its name only when it is complete, because an existing one is not unpacked again.
     let making = own.join("unpacking");
     let _ = fs::remove_dir_all(&making);
     fs::create_dir_all(&making)?;
@@ -95,7 +104,8 @@ fn unpack(archive: &Path, plan: &Plan, own: &Path) -> io::Result<()> {
 /// way leads out of `root`.
 fn directory_in(root: &Path, guest: &str) -> Option<PathBuf> {
     let found = fs::canonicalize(root.join(guest.trim_start_matches('/'))).ok()?;
-    (found.is_dir() && found.starts_with(fs::canonicalize(root).ok()?)).then_some(found)
+    let root = fs::canonicalize(root).ok()?;
+    if found.is_dir() && found.starts_with(root) { Some(found) } else { None }
 }
 
 fn root(plan: &Plan, working_dir: &str, own: &Path) -> io::Result<Preopen> {
@@ -151,7 +161,7 @@ fn files(
         .zip(directory_in(&root, TEMPORARY))
         .is_some_and(|(found, temporary)| found.starts_with(temporary));
     let writable = is_temporary || made.preopens.first().is_some_and(|root| !root.read_only);
-    let below = found.filter(|_| writable || group.read_only);
+    let below = if writable || group.read_only { found } else { None };
     let at_top = group.parent == "/" || below.is_some();
     let directory = match below {
         _ if group.parent == "/" => root,
@@ -208,20 +218,21 @@ fn open_parent(host: &Path) -> io::Result<(fs::File, &std::ffi::OsStr)> {
 
 /// Opens a mounted file, unless a link has replaced it or a part of its path.
 fn open_mounted(host: &Path, flags: OFlags) -> io::Result<fs::File> {
-    let ((parent, name), flags) = (open_parent(host)?, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC);
+    let (parent, name) = open_parent(host)?;
+    let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(parent, name, flags, Mode::from_raw_mode(0o666))?.into())
 }
 
 fn copy_in(host: &Path, target: &Path) -> io::Result<()> {
-    let (mut source, mut copy) = (open_mounted(host, OFlags::RDONLY)?, fs::File::create_new(target)?);
+    let mut source = open_mounted(host, OFlags::RDONLY)?;
+    let mut copy = fs::File::create_new(target)?;
     copy.set_permissions(source.metadata()?.permissions())?;
     io::copy(&mut source, &mut copy).map(drop)
 }
 
 fn same_file(one: &Path, other: &Path) -> bool {
-    use std::os::unix::fs::MetadataExt as _;
     match (fs::metadata(one), fs::metadata(other)) {
-        (Ok(one), Ok(other)) => (one.dev(), one.ino()) == (other.dev(), other.ino()),
+        (Ok(one), Ok(other)) => identity(&one) == identity(&other),
         _ => false,
     }
 }
@@ -305,7 +316,8 @@ mod tests {
     #[test]
     fn a_copy_is_written_back_unless_it_became_a_link_to_the_outside() {
         let node = Node::new();
-        let (log, copy) = (node.file("log", ""), node.path("own/root/log"));
+        let log = node.file("log", "");
+        let copy = node.path("own/root/log");
         let made =
             MaterialisedFiles { copies: vec![("/log".into(), log.clone())], ..node.materialise(&[], false) };
         fs::write(&copy, "bye").unwrap();
@@ -344,7 +356,8 @@ mod tests {
     #[test]
     fn a_read_only_file_next_to_a_writable_one_cannot_change_the_hosts() {
         let node = Node::new();
-        let (conf, log) = (node.file("conf", "original"), node.file("log", ""));
+        let conf = node.file("conf", "original");
+        let log = node.file("log", "");
         let made =
             node.materialise(&[file("/x/conf", conf.clone(), true), file("/x/log", log, false)], false);
         fs::write(made.preopens[1].host.join("conf"), "changed").unwrap();
@@ -403,9 +416,12 @@ mod tests {
             assert_eq!((text("etc/conf"), text("etc/other")), ("mounted".to_owned(), "image".to_owned()));
             let guests: Vec<_> =
                 made.preopens.iter().map(|open| (open.guest.as_str(), open.read_only)).collect();
-            let temporary = read_only_root.then_some(("/tmp", false));
-            let expected = [("/", read_only_root)].into_iter().chain(temporary).chain([("/out", true)]);
-            assert_eq!(guests, expected.collect::<Vec<_>>());
+            let mut expected = vec![("/", read_only_root)];
+            if read_only_root {
+                expected.push(("/tmp", false));
+            }
+            expected.push(("/out", true));
+            assert_eq!(guests, expected);
             assert_eq!(materialise(read_only_root), made);
         }
         let mut host: Vec<_> =
@@ -450,7 +466,8 @@ mod tests {
                 fs::create_dir(node.path(directory)).unwrap();
                 fs::write(node.path(directory).join("file"), directory).unwrap();
             }
-            let (host, part) = (node.path("host/part/file"), node.path("host/part"));
+            let host = node.path("host/part/file");
+            let part = node.path("host/part");
             let part = Preopen { host: part, guest: "/part".into(), read_only: false };
             let mut made = node.materialise(&[file("/file", host.clone(), true)], false);
             made.copies.push(("/file".into(), host.clone()));

@@ -76,7 +76,8 @@ impl Handle {
         }
         // The kernel's truncation would not tell how much it has freed.
         let is_counted = self.is_counted();
-        let ((read, write), mut options) = (flags.access(), OpenOptions::new());
+        let (read, write) = flags.access();
+        let mut options = OpenOptions::new();
         options
             .read(read)
             .write(write)
@@ -95,6 +96,7 @@ impl Handle {
         let mut change = self.change();
         let is_new = flags.create && change.is_some() && fs::stat(self, path, flags.links()).is_err();
         let opened = if is_new { self.add_name(&mut change, open)? } else { open()? };
+        // `resize` takes the same lock.
         drop(change);
         if flags.directory && opened.kind != FileKind::Directory {
             return Err(Errno::NOTDIR.into());
@@ -174,11 +176,13 @@ impl Handle {
         change: &mut Option<Change<'_>>,
         call: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let Some((change, quota)) = change.as_mut().zip(self.volume.quota.as_ref()) else { return call() };
+        let (Some(change), Some(quota)) = (change, &self.volume.quota) else { return call() };
         if change.room(BLOCK) < BLOCK {
             return Err(self.volume.no_space(quota));
         }
-        call().inspect(|_| change.named())
+        let created = call()?;
+        change.named();
+        Ok(created)
     }
 
     fn remove_name(
@@ -192,7 +196,8 @@ impl Handle {
         let old = fs::stat(self, path, FollowSymlinks::No).ok().filter(is_removed);
         call()?;
         if let Some(old) = old {
-            change.unnamed((old.dev(), old.ino()), old.nlink(), if old.is_file() { old.len() } else { 0 });
+            let length = if old.is_file() { old.len() } else { 0 };
+            change.unnamed((old.dev(), old.ino()), old.nlink(), length);
         }
         Ok(())
     }
@@ -218,7 +223,7 @@ impl Handle {
 /// A path without its trailing slashes, if it has any and is not the root.
 fn without_slash(path: &Path) -> Option<&Path> {
     let trimmed = path.to_str()?.strip_suffix('/')?.trim_end_matches('/');
-    (!trimmed.is_empty()).then(|| Path::new(trimmed))
+    if trimmed.is_empty() { None } else { Some(Path::new(trimmed)) }
 }
 
 #[cfg(test)]
@@ -294,8 +299,10 @@ mod tests {
 
     #[test]
     fn deletion_truncation_and_replacement_free_space_once_a_file_has_no_name_and_is_closed() {
-        let (claim, path) = (Claim::new(), Path::new);
-        let (root, a) = (&claim.root, claim.fill("a", 4).unwrap());
+        let claim = Claim::new();
+        let path = Path::new;
+        let root = &claim.root;
+        let a = claim.fill("a", 4).unwrap();
         claim.fill("b", 3).unwrap();
         root.link(path("b"), root, path("c")).unwrap();
         root.rename(path("b"), root, path("c")).unwrap();
@@ -330,7 +337,8 @@ mod tests {
 
     #[test]
     fn parts_of_a_volume_share_its_size_and_files_are_not_moved_into_it() {
-        let (claim, outside) = (Claim::new(), tempfile::tempdir().unwrap());
+        let claim = Claim::new();
+        let outside = tempfile::tempdir().unwrap();
         claim.root.create_directory("part".as_ref()).unwrap();
         let part = claim.volumes.mount_for_test(&claim.directory.path().join("part"));
         part.create_file("a").unwrap().resize(9 * BLOCK).unwrap();

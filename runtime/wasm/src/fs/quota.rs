@@ -87,7 +87,8 @@ impl Quota {
     pub(super) fn opened(&self, file: &Metadata) {
         let mut state = self.state.lock();
         let open = state.open.entry(identity(file)).or_default();
-        (open.handles, open.content) = (open.handles + 1, content(file.len()));
+        open.handles += 1;
+        open.content = content(file.len());
     }
 
     /// Records the end of such a handle. Does not block.
@@ -117,8 +118,12 @@ impl Change<'_> {
             state.limit.bytes.saturating_sub(state.used) / BLOCK * BLOCK
         };
         let is_due = self.measured.is_none_or(|(at, took)| {
-            let regular = (took * REGULAR_PAUSE).max(Duration::from_secs(1));
-            at.elapsed() >= if free(self.quota) < wanted { took * FULL_PAUSE } else { regular }
+            let pause = if free(self.quota) < wanted {
+                took * FULL_PAUSE
+            } else {
+                (took * REGULAR_PAUSE).max(Duration::from_secs(1))
+            };
+            at.elapsed() >= pause
         });
         if wanted > 0 && is_due {
             self.measure();
@@ -128,6 +133,7 @@ impl Change<'_> {
 
     /// The bytes in use.
     pub(super) fn used(&mut self) -> u64 {
+        // Asking for room measures the volume if that is due.
         self.room(BLOCK);
         self.quota.state.lock().used
     }
@@ -144,7 +150,8 @@ impl Change<'_> {
         let freed = match state.open.get_mut(&file) {
             _ if links > 1 => 0,
             Some(open) => {
-                (open.is_unlinked, open.content) = (true, content(length));
+                open.is_unlinked = true;
+                open.content = content(length);
                 0
             }
             None => content(length),
@@ -157,7 +164,8 @@ impl Change<'_> {
         let mut state = self.quota.state.lock();
         state.used = state.used.saturating_add(content(length)).saturating_sub(content(before.len()));
         if let Some(open) = state.open.get_mut(&identity(before)) {
-            (open.content, open.is_unlinked) = (content(length), before.nlink() == 0);
+            open.content = content(length);
+            open.is_unlinked = before.nlink() == 0;
         }
     }
 
@@ -169,6 +177,7 @@ impl Change<'_> {
         // A file on another device is a container's copy of a single file of the volume.
         let unlisted = state.open.iter().filter(|((on, _), open)| open.is_unlinked || Some(*on) != device);
         let used = unlisted.fold(listed, |sum, (_, open)| sum.saturating_add(open.content));
+        // An incomplete walk has missed files, so it must not lower the usage.
         state.used = if is_complete { used } else { used.max(state.used) };
         *self.measured = Some((Instant::now(), begun.elapsed()));
     }

@@ -14,8 +14,8 @@ use sampan_cri::VolumeLimit;
 
 use super::MaterialisedFiles;
 use super::quota::{FileId, Quota, identity};
-use crate::account::FileThreads;
-use crate::account::Writer;
+use crate::account::heap::Owner;
+use crate::account::{FileThreads, Writer};
 
 /// The least time between two events about a full claim.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
@@ -76,9 +76,16 @@ impl Volumes {
                 .collect()
         };
         let mut seen = HashSet::new();
-        let found = files.iter().filter_map(|file| file.upgrade()?.metadata().ok());
-        let unlinked = found.filter(|file| file.nlink() == 0 && seen.insert(identity(file)));
-        unlinked.fold((0, 0), |(bytes, count), file| (bytes + file.blocks() * 512, count + 1))
+        let mut bytes = 0;
+        let mut count = 0;
+        for file in files.iter().filter_map(|file| file.upgrade()?.metadata().ok()) {
+            // A file may be open several times, and counts once.
+            if file.nlink() == 0 && seen.insert(identity(&file)) {
+                bytes += file.blocks() * 512;
+                count += 1;
+            }
+        }
+        (bytes, count)
     }
 
     fn quota_at(&self, path: &Path) -> Option<Arc<Quota>> {
@@ -106,11 +113,13 @@ impl Volumes {
         }
         let volumes = files.preopens.iter().map(|preopen| {
             let path = preopen.host.clone();
-            let (device, is_in_memory) = (fs::metadata(&path)?.dev(), crate::system::is_in_memory(&path));
+            let device = fs::metadata(&path)?.dev();
+            let is_in_memory = crate::system::is_in_memory(&path);
+            let is_local = is_in_memory || Some(device) == own_device;
             Ok(Arc::new(Volume {
                 threads: threads.clone(),
                 read_only: preopen.read_only,
-                local_device: (is_in_memory || Some(device) == own_device).then_some(device),
+                local_device: if is_local { Some(device) } else { None },
                 quota: self.quota_at(&path),
                 single_files: single_files.clone(),
                 path: path.into(),
@@ -137,8 +146,8 @@ impl Volume {
 
     pub(super) fn register(&self, file: &Arc<File>) {
         let open = OpenFile { mount: self.path.clone(), file: Arc::downgrade(file) };
-        crate::account::heap::Owner::NODE
-            .run(|| self.node.open.lock().insert(Arc::as_ptr(file).addr(), open));
+        // All containers share the table, so none of them is charged for its growth.
+        Owner::NODE.run(|| self.node.open.lock().insert(Arc::as_ptr(file).addr(), open));
     }
 
     pub(super) fn unregister(&self, file: &Arc<File>) {

@@ -47,7 +47,8 @@ impl Formatter {
             Source::Stderr => &mut self.stderr,
         };
         // Lines that begin and end in this chunk share their prefix.
-        let (mut shared, mut rest) = (None, bytes);
+        let mut shared = None;
+        let mut rest = bytes;
         while let Some(end) = memchr::memchr(b'\n', rest) {
             let (whole, later) = rest.split_at(end + 1);
             if unfinished.since.is_none() && end <= MAX_LINE {
@@ -69,7 +70,9 @@ impl Formatter {
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
         for (source, unfinished) in [(Source::Stdout, &mut self.stdout), (Source::Stderr, &mut self.stderr)] {
             let PartialLine { text, since } = std::mem::take(unfinished);
-            if let (Some(since), false) = (since, text.is_empty()) {
+            if let Some(since) = since
+                && !text.is_empty()
+            {
                 line(since, source, 'P', &[&text], out);
             }
         }
@@ -97,7 +100,9 @@ fn prefix(time: SystemTime, source: Source, tag: char) -> String {
 
 fn line(time: SystemTime, source: Source, tag: char, parts: &[&[u8]], out: &mut Vec<u8>) {
     out.extend_from_slice(prefix(time, source, tag).as_bytes());
-    parts.iter().for_each(|part| out.extend_from_slice(part));
+    for part in parts {
+        out.extend_from_slice(part);
+    }
     out.push(b'\n');
 }
 
@@ -113,7 +118,8 @@ mod tests {
 
     #[test]
     fn whole_lines_of_both_streams_are_tagged_full() {
-        let (mut formatter, mut out) = (Formatter::default(), vec![]);
+        let mut formatter = Formatter::default();
+        let mut out = vec![];
         formatter.chunk(Source::Stdout, at(0), b"one\ntwo\n", &mut out);
         formatter.chunk(Source::Stderr, at(1), b"\n", &mut out);
         assert_eq!(
@@ -126,7 +132,8 @@ mod tests {
 
     #[test]
     fn a_line_written_in_pieces_is_one_line_and_streams_do_not_mix() {
-        let (mut formatter, mut out) = (Formatter::default(), vec![]);
+        let mut formatter = Formatter::default();
+        let mut out = vec![];
         formatter.chunk(Source::Stdout, at(0), b"he", &mut out);
         formatter.chunk(Source::Stderr, at(1), b"x\n", &mut out);
         formatter.chunk(Source::Stdout, at(2), b"llo\nrest", &mut out);
@@ -142,7 +149,8 @@ mod tests {
     #[test]
     fn a_long_line_is_cut_into_partial_ones_and_nothing_is_lost() {
         let text = "0123456789".repeat(5000);
-        let (mut formatter, mut out) = (Formatter::default(), vec![]);
+        let mut formatter = Formatter::default();
+        let mut out = vec![];
         for piece in format!("{text}\nnext\n").as_bytes().chunks(7777) {
             formatter.chunk(Source::Stdout, at(0), piece, &mut out);
         }

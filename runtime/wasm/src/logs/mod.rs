@@ -137,6 +137,7 @@ impl Log {
             self.start_writer(&mut queue);
         }
         loop {
+            // The future is created before the check, so that it does not miss a writer that ends in between.
             let written = self.0.written.notified();
             if !self.0.queue.lock().writing {
                 return;
@@ -187,7 +188,8 @@ impl Log {
         if queue.closed || queue.bytes >= CAPACITY / 2 {
             self.0.urgent.notify_one();
         }
-        if !std::mem::replace(&mut queue.writing, true) {
+        if !queue.writing {
+            queue.writing = true;
             self.0.blocking.spawn(self.clone().write_batches());
         }
     }
@@ -203,7 +205,8 @@ impl Log {
             let mut queue = self.0.queue.lock();
             if closed.is_err() || (queue.chunks.is_empty() && !queue.closed) {
                 queue.writing = false;
-                return self.0.written.notify_waiters();
+                self.0.written.notify_waiters();
+                return;
             }
         }
     }
@@ -240,9 +243,10 @@ impl Log {
 
     /// Sets the timer that writes the buffer, unless it is set.
     fn write_later(&self, writer: &mut Writer, delay: Duration) {
-        if std::mem::replace(&mut writer.has_timer, true) {
+        if writer.has_timer {
             return;
         }
+        writer.has_timer = true;
         let log = Arc::downgrade(&self.0);
         self.0.blocking.spawn(async move {
             tokio::time::sleep(delay).await;
@@ -269,10 +273,12 @@ impl Log {
     fn append(&self, writer: &mut Writer) {
         match writer.file.append(&writer.buffer) {
             Ok(()) => self.0.lost.store(false, Ordering::Relaxed),
-            Err(error) if !self.0.lost.swap(true, Ordering::Relaxed) => {
-                tracing::warn!(path = %writer.file.path().display(), %error, "failed to write container log; lines are lost");
+            Err(error) => {
+                let was_reported = self.0.lost.swap(true, Ordering::Relaxed);
+                if !was_reported {
+                    tracing::warn!(path = %writer.file.path().display(), %error, "failed to write container log; lines are lost");
+                }
             }
-            Err(_) => {}
         }
         writer.buffer.clear();
         self.0.bytes_on_disk.store(writer.file.bytes_on_disk(), Ordering::Relaxed);

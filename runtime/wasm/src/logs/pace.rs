@@ -35,13 +35,16 @@ impl FlushPacer {
 
     /// A batch of lines was added, and the buffer now has `buffered` bytes.
     pub(super) fn batch(&mut self, now: Instant, wall_clock: SystemTime, buffered: usize) -> FlushTime {
-        if self.last_batch.replace(now).is_none_or(|last| now.duration_since(last) >= self.interval) {
+        let was_silent = self.last_batch.is_none_or(|last| now.duration_since(last) >= self.interval);
+        self.last_batch = Some(now);
+        if was_silent {
             self.prompt = PROMPT_BATCHES;
         }
         if self.prompt > 0 || buffered == 0 || buffered >= MAX_BUFFER {
             self.prompt = self.prompt.saturating_sub(1);
             return FlushTime::Now;
         }
+        // All logs wait for the same multiple of the interval, so that one commit of the journal serves them all.
         let since_epoch = wall_clock.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let elapsed = since_epoch.as_nanos().checked_rem(self.interval.as_nanos()).unwrap_or_default();
         FlushTime::After(self.interval.saturating_sub(Duration::from_nanos_u128(elapsed)))
@@ -54,7 +57,8 @@ mod tests {
 
     #[test]
     fn steady_output_waits_for_the_next_multiple_of_the_interval() {
-        let (start, seconds) = (Instant::now(), Duration::from_secs);
+        let start = Instant::now();
+        let seconds = Duration::from_secs;
         let batch = |pace: &mut FlushPacer, at, bytes| {
             pace.batch(start + seconds(at), SystemTime::UNIX_EPOCH + seconds(at), bytes)
         };

@@ -101,9 +101,10 @@ impl LogFile {
     /// Called after each batch. A file without new lines since the last call is closed, so that a
     /// silent container has no open file.
     pub(super) fn close_if_idle(&mut self) {
-        if !std::mem::take(&mut self.written_since_rest) || self.bytes < 4096 {
+        if !self.written_since_rest || self.bytes < 4096 {
             self.file = None;
         }
+        self.written_since_rest = false;
     }
 
     fn open(&mut self) -> io::Result<&mut File> {
@@ -142,12 +143,12 @@ impl LogFile {
         let newest = rotated.pop();
         let before = self.put_aside.replace(Instant::now());
         let floods = before.is_some_and(|before| before.elapsed() < self.flood);
-        for path in rotated
-            .iter_mut()
-            .filter(|_| !floods)
-            .filter(|path| path.extension().is_none_or(|end| end != "gz"))
-        {
-            *path = compress(path)?;
+        if !floods {
+            for path in &mut rotated {
+                if path.extension().is_none_or(|end| end != "gz") {
+                    *path = compress(path)?;
+                }
+            }
         }
         self.rotated_bytes = rotated
             .iter()
@@ -183,10 +184,12 @@ impl LogFile {
 /// The length of `text` up to the end of the line that exceeds `room`: lines are never split, so a file is at most one
 /// line too long.
 fn length_to_line_end(text: &[u8], room: usize) -> usize {
-    let Some(rest) = text.get(room.saturating_sub(1)..).filter(|_| room < text.len()) else {
+    if room >= text.len() {
         return text.len();
-    };
-    rest.iter().position(|byte| *byte == b'\n').map_or(text.len(), |at| room.saturating_sub(1) + at + 1)
+    }
+    let last_fitting = room.saturating_sub(1);
+    let rest = text.get(last_fitting..).unwrap_or_default();
+    rest.iter().position(|byte| *byte == b'\n').map_or(text.len(), |at| last_fitting + at + 1)
 }
 
 fn suffixed(path: &Path, suffix: &str) -> PathBuf {

@@ -152,7 +152,9 @@ impl Sessions {
     /// Sends output to all sessions without waiting for room.
     pub(crate) fn push(&self, source: Source, bytes: &Bytes) {
         if self.any.load(Relaxed) {
-            self.all.lock().iter().for_each(|session| session.pipe(source).push(bytes.clone()));
+            for session in self.all.lock().iter() {
+                session.pipe(source).push(bytes.clone());
+            }
         }
     }
 
@@ -253,6 +255,7 @@ impl Pollable for ContainerStream {
         loop {
             std::future::poll_fn(|cx| self.sessions.poll_room(self.source, cx)).await;
             self.log.ready().await;
+            // Another writer may have filled a session's pipe during the wait for the log.
             if self.sessions.room(self.source) > 0 {
                 return;
             }
@@ -295,8 +298,10 @@ mod tests {
     #[test]
     fn a_session_that_leaves_is_written_to_no_more() {
         let sessions = Arc::<Sessions>::default();
-        let (one, other) = (Session::default(), Session::default());
-        let (first, _second) = (sessions.join(one.clone()), sessions.join(other.clone()));
+        let one = Session::default();
+        let other = Session::default();
+        let first = sessions.join(one.clone());
+        let _second = sessions.join(other.clone());
         sessions.push(Source::Stdout, &Bytes::from_static(b"a"));
         drop(first);
         sessions.push(Source::Stdout, &Bytes::from_static(b"b"));

@@ -216,7 +216,8 @@ mod tests {
     #[tokio::test]
     async fn a_slow_reader_gets_everything_and_a_closed_pipe_never_blocks() {
         let pipe = Pipe::default();
-        let (writer, much) = (pipe.clone(), Bytes::from(vec![7; 3 * CAPACITY]));
+        let writer = pipe.clone();
+        let much = Bytes::from(vec![7; 3 * CAPACITY]);
         let written = tokio::spawn(async move {
             writer.write(much).await;
             writer.end();

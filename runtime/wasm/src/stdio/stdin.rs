@@ -141,7 +141,9 @@ impl AsyncRead for Reader {
         if buf.remaining() == 0 {
             return Poll::Ready(Ok(()));
         }
-        me.waits.get_or_insert_with(|| WaitGuard::new(&me.stdin.reading));
+        if me.waits.is_none() {
+            me.waits = Some(WaitGuard::new(&me.stdin.reading));
+        }
         if me.stdin.pipe.poll_readable(cx).is_pending() {
             ready!(me.ended.as_mut().poll(cx));
         }

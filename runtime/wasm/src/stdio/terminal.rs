@@ -90,22 +90,26 @@ impl Terminal {
                 return None;
             }
             (EscapeState::InSequence, '0'..='9' | ';') => return None,
-            (EscapeState::Started | EscapeState::InSequence, key) => {
-                let within = std::mem::take(&mut self.escape) == EscapeState::InSequence;
-                if within {
-                    self.arrow(key);
-                }
+            (EscapeState::InSequence, key) => {
+                self.escape = EscapeState::No;
+                self.arrow(key);
+                return None;
+            }
+            (EscapeState::Started, _) => {
+                self.escape = EscapeState::No;
                 return None;
             }
             (EscapeState::No, _) => {}
         }
         match key {
             '\r' | '\n' => return Some(self.enter()),
+            // Ctrl-C and Ctrl-\
             '\u{3}' | '\u{1c}' => {
                 self.shown.push_str("^C\r\n");
                 self.clear();
                 return Some(Effect::Interrupt);
             }
+            // Ctrl-D
             '\u{4}' if self.line.is_empty() => return Some(Effect::End),
             '\u{4}' => {
                 let text: String = self.line.iter().collect();
@@ -113,15 +117,20 @@ impl Terminal {
                 return Some(Effect::Read(text.into()));
             }
             '\u{1b}' => self.escape = EscapeState::Started,
+            // Backspace and DEL
             '\u{8}' | '\u{7f}' => self.erase(1),
+            // Ctrl-U
             '\u{15}' => self.erase(self.cursor),
+            // Ctrl-W
             '\u{17}' => {
                 let before = self.line.get(..self.cursor).unwrap_or_default();
                 let spaces = before.iter().rev().take_while(|c| c.is_whitespace()).count();
                 let word = before.iter().rev().skip(spaces).take_while(|c| !c.is_whitespace()).count();
                 self.erase(spaces + word);
             }
+            // Ctrl-A
             '\u{1}' => self.move_to(0),
+            // Ctrl-E
             '\u{5}' => self.move_to(self.line.len()),
             key if (key == '\t' || !key.is_control()) && self.line.len() < MAX_LINE => {
                 self.line.insert(self.cursor, key);
@@ -149,7 +158,8 @@ impl Terminal {
 
     fn clear(&mut self) {
         self.line.clear();
-        (self.cursor, self.back) = (0, 0);
+        self.cursor = 0;
+        self.back = 0;
     }
 
     fn arrow(&mut self, key: char) {
@@ -207,7 +217,9 @@ mod tests {
 
     /// What the guest reads, with `<end>` and `<interrupt>`, and what the terminal shows.
     fn typed(pieces: &[&[u8]]) -> (String, String) {
-        let (mut terminal, mut read, mut shown) = (Terminal::default(), String::new(), String::new());
+        let mut terminal = Terminal::default();
+        let mut read = String::new();
+        let mut shown = String::new();
         for effect in pieces.iter().flat_map(|piece| terminal.handle_input(piece)) {
             match effect {
                 Effect::Show(bytes) => shown.push_str(std::str::from_utf8(&bytes).unwrap()),
@@ -221,7 +233,8 @@ mod tests {
 
     /// The characters that are left on the screen.
     fn screen(shown: &str) -> String {
-        let (mut lines, mut column) = (vec![Vec::new()], 0_usize);
+        let mut lines = vec![Vec::new()];
+        let mut column = 0_usize;
         for character in shown.chars() {
             let line = lines.last_mut().unwrap();
             match character {

@@ -96,11 +96,13 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn both_sides_bind_a_socket_to_the_same_interface() {
-        let [linux, portable] = [linux::bind_to_interface, portable::bind_to_interface].map(|bind| {
+        let bind_with = |bind: fn(&Socket, Domain, &str) -> io::Result<u32>| {
             let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
             assert!(bind(&socket, Domain::IPV4, "missing0").is_err());
             (bind(&socket, Domain::IPV4, "lo").unwrap(), socket.device().unwrap().unwrap())
-        });
+        };
+        let linux = bind_with(linux::bind_to_interface);
+        let portable = bind_with(portable::bind_to_interface);
         assert_eq!(portable, linux);
         assert_eq!(portable.1, b"lo");
     }

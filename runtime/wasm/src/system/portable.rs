@@ -21,7 +21,8 @@ pub(super) fn lower_thread_priority() -> io::Result<()> {
     let check = |code| if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code)) };
     // SAFETY: the parameters are plain numbers, the pointers outlive the calls, and the calling thread exists.
     unsafe {
-        let (mut policy, mut parameters) = (0, std::mem::zeroed::<libc::sched_param>());
+        let mut policy = 0;
+        let mut parameters = std::mem::zeroed::<libc::sched_param>();
         check(libc::pthread_getschedparam(libc::pthread_self(), &raw mut policy, &raw mut parameters))?;
         if parameters.sched_priority <= GUEST_PRIORITY {
             return Ok(());

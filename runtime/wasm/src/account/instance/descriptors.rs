@@ -32,14 +32,16 @@ pub(super) struct Descriptors {
     opened: Arc<Mutex<Lease>>,
     /// The host calls until the next census.
     until_census: u64,
-    /// The estimate of their buffers in bytes: by the last census, and as the account has it.
-    buffers: (u64, u64),
+    /// The bytes of their buffers, as the last census estimated them.
+    estimated_buffers: u64,
+    /// The bytes that the account has for these buffers.
+    charged_buffers: u64,
 }
 
 impl Descriptors {
     pub(super) fn new(preopens: Lease, share: &Share) -> Self {
         let opened = Arc::new(Mutex::new(share.empty_lease()));
-        Self { preopens, opened, until_census: CENSUS_INTERVAL.0, buffers: (0, 0) }
+        Self { preopens, opened, until_census: CENSUS_INTERVAL.0, estimated_buffers: 0, charged_buffers: 0 }
     }
 
     /// Counts a host call.
@@ -57,16 +59,18 @@ impl Descriptors {
     /// The bytes that were added to the buffers and removed from them since the last call.
     #[inline]
     pub(super) fn buffer_change(&mut self) -> (u64, u64) {
-        let (now, before) = (self.buffers.0, self.buffers.1);
-        self.buffers.1 = now;
-        (now.saturating_sub(before), before.saturating_sub(now))
+        let added = self.estimated_buffers.saturating_sub(self.charged_buffers);
+        let removed = self.charged_buffers.saturating_sub(self.estimated_buffers);
+        self.charged_buffers = self.estimated_buffers;
+        (added, removed)
     }
 }
 
 impl InstanceAccount {
     /// A function that takes a descriptor for an incoming connection, and returns whether the guest may have it.
     pub(crate) fn connection_gate(&self) -> impl Fn() -> bool + Send + Sync + 'static {
-        let (opened, account) = (self.descriptors.opened.clone(), self.container().clone());
+        let opened = self.descriptors.opened.clone();
+        let account = self.container().clone();
         move || {
             let is_allowed = opened.lock().grow(1);
             if !is_allowed {
@@ -92,21 +96,24 @@ struct Census {
 impl Census {
     fn count(&mut self, resource: &dyn Any) {
         self.all += 1;
-        self.inputs += u64::from(resource.is::<DynInputStream>());
-        self.listings += u64::from(resource.is::<ReaddirIterator>());
-        self.handles += u64::from(
-            resource.is::<Descriptor>()
-                || resource.is::<wasmtime_wasi::p2::TcpSocket>()
-                || resource.is::<wasmtime_wasi::p2::UdpSocket>()
-                || resource.is::<sockets::TcpSocket>()
-                || resource.is::<sockets::UdpSocket>(),
-        );
-        self.streams += u64::from(
-            resource.is::<DynInputStream>()
-                || resource.is::<DynOutputStream>()
-                || resource.is::<IncomingDatagramStream>()
-                || resource.is::<OutgoingDatagramStream>(),
-        );
+        if resource.is::<DynInputStream>() {
+            self.inputs += 1;
+            self.streams += 1;
+        } else if resource.is::<DynOutputStream>()
+            || resource.is::<IncomingDatagramStream>()
+            || resource.is::<OutgoingDatagramStream>()
+        {
+            self.streams += 1;
+        } else if resource.is::<ReaddirIterator>() {
+            self.listings += 1;
+        } else if resource.is::<Descriptor>()
+            || resource.is::<wasmtime_wasi::p2::TcpSocket>()
+            || resource.is::<wasmtime_wasi::p2::UdpSocket>()
+            || resource.is::<sockets::TcpSocket>()
+            || resource.is::<sockets::UdpSocket>()
+        {
+            self.handles += 1;
+        }
     }
 
     /// How many descriptors may be open: a handle explains two streams, and each further stream may have its own.
@@ -125,13 +132,15 @@ pub(super) fn census<T: Accounted>(store: &mut StoreContextMut<'_, T>) {
     let asynchronous = store.concurrent_resource_table().map_or(0, |table| table.iter_mut().count() as u64);
     let mut census = Census { streams: asynchronous / ENTRIES_PER_STREAM, ..Census::default() };
     let (instance, resources) = store.data_mut().accounted();
-    resources.iter_mut().for_each(|resource| census.count(resource));
+    for resource in resources.iter_mut() {
+        census.count(resource);
+    }
     let descriptors = &mut instance.descriptors;
     let mut opened = descriptors.opened.lock();
     // The handles of preopened directories share their descriptors, which are counted already.
     let open = census.descriptors().saturating_sub(descriptors.preopens.amount()).min(opened.amount());
     opened.set(open);
-    descriptors.buffers.0 = open * DESCRIPTOR_BYTES + census.read_buffers() * READ_BUFFER_BYTES;
+    descriptors.estimated_buffers = open * DESCRIPTOR_BYTES + census.read_buffers() * READ_BUFFER_BYTES;
     descriptors.until_census = census.all.clamp(CENSUS_INTERVAL.0, CENSUS_INTERVAL.1);
 }
 

@@ -16,7 +16,7 @@ use wasmtime::{CallHook, ResourceLimiterAsync, Store, StoreContextMut};
 pub(crate) use self::descriptors::reserve_descriptor;
 use self::descriptors::{Descriptors, census};
 use super::node::ReclaimOutcome;
-use super::{Account, OutOfMemory, Overloaded, Shortage};
+use super::{Account, OutOfMemory, Overloaded, Shortage, Usage};
 
 /// The size of a table's element, in bytes.
 const TABLE_ELEMENT_BYTES: u64 = 16;
@@ -70,8 +70,10 @@ pub(crate) struct InstanceAccount {
     heap: u64,
     /// What it has taken since the node is beyond its budget.
     overdrawn: u64,
-    /// The address at which the guest's stack begins, and the greatest depth seen.
-    stack: (usize, u64),
+    /// The address at which the guest's stack begins.
+    stack_top: usize,
+    /// The greatest depth of that stack so far, in bytes.
+    stack_depth: u64,
     descriptors: Descriptors,
 }
 
@@ -96,8 +98,7 @@ impl InstanceAccount {
         if usage.handlers > 0 {
             let each = usage.expected;
             let total = (usage.handlers * each).max(usage.instance_bytes) + account.heap.bytes() + each;
-            // An eighth of the limit stays free for the growth of the instances that run.
-            if each == 0 || usage.stalled > 0 || total > usage.limit - usage.limit / 8 {
+            if each == 0 || usage.stalled > 0 || total > usage.admission_limit() {
                 return Err(Shortage::MemoryLimit);
             }
             if total.saturating_sub(usage.request).max(each) > account.node.free() {
@@ -108,6 +109,7 @@ impl InstanceAccount {
             (Some(slot), Some(preopens)) => (slot, preopens),
             (slot, _) => {
                 let is_first = usage.handlers == 0;
+                // `reclaim_idle` locks the usage of every container, including this one.
                 drop(usage);
                 if is_first {
                     account.node.reclaim_idle();
@@ -133,7 +135,8 @@ impl InstanceAccount {
             pending: 0,
             heap: 0,
             overdrawn: 0,
-            stack: (0, 0),
+            stack_top: 0,
+            stack_depth: 0,
         };
         instance.adjust(BASE_BYTES, 0);
         if account.files.is_some() {
@@ -198,7 +201,8 @@ impl InstanceAccount {
         usage.instance_bytes += bytes;
         usage.charged += bytes;
         usage.peak = usage.peak.max(usage.charged);
-        (self.bytes, self.pending) = (self.bytes + bytes, bytes);
+        self.bytes += bytes;
+        self.pending = bytes;
         Ok(())
     }
 
@@ -215,10 +219,7 @@ impl InstanceAccount {
 
     /// Succeeds if it is worth waiting for `wanted` bytes.
     fn request_memory(&self, shortage: Shortage, wanted: u64, since: Instant) -> wasmtime::Result<()> {
-        let (handlers, stalled, idle, limit) = {
-            let usage = self.account.usage.lock();
-            (usage.handlers, usage.stalled, usage.idle, usage.limit)
-        };
+        let Usage { handlers, stalled, idle, limit, .. } = *self.account.usage.lock();
         let fits_alone = shortage == Shortage::NodeMemory || self.bytes.saturating_add(wanted) <= limit;
         if fits_alone && idle > 0 {
             self.account.reclaim.notify_waiters();
@@ -267,18 +268,20 @@ impl InstanceAccount {
 
     /// Records what the host and the stack have taken, and ends the instance if that was too much.
     fn check(&mut self, added: u64, removed: u64) -> wasmtime::Result<()> {
-        let before = std::mem::replace(&mut self.heap, self.account.heap.bytes());
+        let before = self.heap;
+        self.heap = self.account.heap.bytes();
         self.adjust(added, removed);
         if self.heap + added <= before + removed {
             return Ok(());
         }
-        let (is_over_limit, handlers) = {
-            let usage = self.account.usage.lock();
-            (self.account.guest_bytes(&usage) > usage.limit, usage.handlers)
-        };
-        let (node, overdraft) = (&self.account.node, self.account.node.overdraft());
+        let usage = self.account.usage.lock();
+        let is_over_limit = self.account.guest_bytes(&usage) > usage.limit;
+        let has_siblings = self.is_handler() && usage.handlers > 1;
+        // Reclaiming memory takes this lock again.
+        drop(usage);
+        let node = &self.account.node;
+        let overdraft = node.overdraft();
         let shortage = if is_over_limit { Shortage::MemoryLimit } else { Shortage::NodeMemory };
-        let has_siblings = self.is_handler() && handlers > 1;
         if !is_over_limit && overdraft == 0 {
             self.overdrawn = 0;
             return Ok(());
@@ -307,7 +310,7 @@ impl InstanceAccount {
         let Some(files) = &self.account.files else { return Ok(()) };
         self.account.start_checking_files();
         // An earlier check may have found the volumes full, and the guest would go on until it next yields.
-        if let Some(reason) = self.account.killed.1.get() {
+        if let Some(reason) = self.account.kill_reason.get() {
             return Err(OutOfMemory(reason.clone()).into());
         }
         self.descriptors.advance_census(if files.are_full() { 1 } else { FILES_INTERVAL });
@@ -317,11 +320,17 @@ impl InstanceAccount {
     /// How much deeper than before the guest's stack is, seen from a host call at the address `here`.
     #[inline]
     fn stack_growth(&mut self, here: usize) -> u64 {
-        let (top, deepest) = &mut self.stack;
+        let depth = self.stack_top.wrapping_sub(here);
         // Asynchronous tasks of a guest have several stacks; calls on others than the last one are not measured.
-        let depth =
-            Some(top.wrapping_sub(here)).filter(|depth| *depth <= 2 * MAX_STACK_BYTES).unwrap_or(0) as u64;
-        if depth < *deepest + ACCOUNTING_STEP_BYTES { 0 } else { depth - std::mem::replace(deepest, depth) }
+        if depth > 2 * MAX_STACK_BYTES {
+            return 0;
+        }
+        let growth = (depth as u64).saturating_sub(self.stack_depth);
+        if growth < ACCOUNTING_STEP_BYTES {
+            return 0;
+        }
+        self.stack_depth += growth;
+        growth
     }
 
     fn revert_growth(&mut self, error: &wasmtime::Error) {
@@ -337,7 +346,9 @@ impl Drop for InstanceAccount {
         self.adjust(0, size);
         let mut usage = self.account.usage.lock();
         usage.instances -= 1;
-        usage.handlers -= u64::from(self.is_handler());
+        if self.is_handler() {
+            usage.handlers -= 1;
+        }
         // One unusually large request is forgotten after a few instances.
         if matches!(self.role, Role::Handler { has_started: true, .. }) {
             usage.expected = (size + self.companions).max(usage.expected / 2);
@@ -357,9 +368,12 @@ impl ResourceLimiterAsync for InstanceAccount {
         if maximum.is_some_and(|maximum| desired > maximum) {
             return Ok(false);
         }
-        let (current, desired) = (current as u64, desired as u64);
+        let current = current as u64;
+        let desired = desired as u64;
         let is_copied = desired > self.capacity;
-        self.grow(desired.saturating_sub(current), if is_copied { current } else { 0 }).await?;
+        // While a memory is copied, the old one exists beside the new one.
+        let transient = if is_copied { current } else { 0 };
+        self.grow(desired.saturating_sub(current), transient).await?;
         if is_copied {
             self.capacity = desired.saturating_add(self.account.node.layout.reservation_for_growth());
         }
@@ -416,10 +430,11 @@ impl Idle {
     #[inline]
     pub(crate) fn new(account: &Arc<Account>) -> Option<Self> {
         let mut usage = account.usage.lock();
-        (usage.stalled == 0).then(|| {
-            usage.idle += 1;
-            Self(account.clone())
-        })
+        if usage.stalled > 0 {
+            return None;
+        }
+        usage.idle += 1;
+        Some(Self(account.clone()))
     }
 }
 
@@ -445,10 +460,10 @@ pub(crate) fn enforce<T: Accounted>(
         match hook {
             CallHook::ReturningFromHost => return after_host_call(&mut store, here),
             CallHook::CallingWasm => {
-                let (top, _) = &mut store.data_mut().accounted().0.stack;
+                let (instance, _) = store.data_mut().accounted();
                 // The host also calls the guest's allocator from within a host call, further down the same stack.
-                if top.wrapping_sub(here) > 2 * MAX_STACK_BYTES {
-                    *top = here;
+                if instance.stack_top.wrapping_sub(here) > 2 * MAX_STACK_BYTES {
+                    instance.stack_top = here;
                 }
             }
             CallHook::CallingHost | CallHook::ReturningFromWasm => {}

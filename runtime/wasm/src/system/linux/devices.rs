@@ -134,7 +134,9 @@ pub(in crate::system) fn transfer_i2c(
 ) -> io::Result<()> {
     let mut raw = Vec::new();
     for I2cMessage { read, bytes } in messages {
-        let flags = if *read { I2C_M_RD } else { 0 } | if address > 0x7f { I2C_M_TEN } else { 0 };
+        let direction = if *read { I2C_M_RD } else { 0 };
+        let addressing = if address > 0x7f { I2C_M_TEN } else { 0 };
+        let flags = direction | addressing;
         let len = bytes.len().try_into().map_err(io::Error::other)?;
         raw.push(RawMessage { addr: address, flags, len, buf: bytes.as_mut_ptr() });
     }
