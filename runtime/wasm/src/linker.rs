@@ -85,13 +85,14 @@ pub fn image_warnings(artifact: &Artifact) -> Vec<String> {
 /// Links an image; `shared` has the linkers of the usual engines.
 fn link_artifact(artifact: &Artifact, shared: Option<&Programs>) -> wasmtime::Result<Program> {
     let others = artifact.others.iter().map(|other| link_artifact(other, shared).map(Arc::new));
-    let (config, others) = (artifact.config.clone(), others.collect::<wasmtime::Result<_>>()?);
+    let others = others.collect::<wasmtime::Result<_>>()?;
+    let config = artifact.config.clone();
     let is_usual = |engine: &wasmtime::Engine| wasmtime::Engine::same(engine, artifact.kind.engine());
     let (run, imports, pre, mismatch) = match &artifact.kind {
         ArtifactKind::CoreCommand(module) => {
-            let mut linker = match shared.filter(|shared| is_usual(shared.core.engine())) {
-                Some(shared) => shared.core.clone(),
-                None => core_linker(module.engine())?,
+            let mut linker = match shared {
+                Some(shared) if is_usual(shared.core.engine()) => shared.core.clone(),
+                _ => core_linker(module.engine())?,
             };
             let mismatch = InterfaceMismatch::of_module(&mut linker, module)?;
             let run = RunMode::Command(CommandPre::Core(linker.instantiate_pre(module)?));
@@ -105,6 +106,7 @@ fn link_artifact(artifact: &Artifact, shared: Option<&Programs>) -> wasmtime::Re
             };
             let imports = interfaces::define(&mut linker, component)?;
             candidates::define(&mut linker, component)?;
+            // This comes last, because it defines every import that is still missing as a trap.
             let mismatch = InterfaceMismatch::of_component(&mut linker, component, artifact.flavor)?;
             let pre = linker.instantiate_pre(component)?;
             (entry_point(artifact.flavor, pre.clone())?, imports, Some(pre), mismatch)
@@ -188,10 +190,12 @@ mod tests {
         let text = r#"(component (instance $i)
             (export "wasmcloud:messaging/handler@0.2.0" (instance $i))
             (export "wasi:http/incoming-handler@0.2.0-rc-2023-11-10" (instance $i)))"#;
-        let (directory, bytes) = (tempfile::tempdir().unwrap(), wat::parse_str(text).unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let bytes = wat::parse_str(text).unwrap();
         let engines = Engines::new().unwrap();
         let cache = ArtifactCache::open(directory.path(), engines, Compiler::InProcess).unwrap();
-        let (digest, flavor) = (Digest::of(&bytes), Flavor::Reactor);
+        let digest = Digest::of(&bytes);
+        let flavor = Flavor::Reactor;
         let source = ModuleSource { digest, flavor, bytes: ModuleBytes::Memory(bytes.into()) };
         let artifact = Artifact::new(cache.load(&source).await.unwrap(), flavor, Default::default());
         let warnings = image_warnings(&artifact).join("\n");

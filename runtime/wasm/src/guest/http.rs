@@ -30,7 +30,9 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _processed: Box<dyn Future<Output = Result<(), Error>> + Send>,
     ) -> Box<dyn Future<Output = SendResult> + Send> {
-        let (container, next, depth) = (self.container.clone(), self.next.take(), self.depth);
+        let container = self.container.clone();
+        let next = self.next.take();
+        let depth = self.depth;
         let destination = self.grants.as_ref().map(|grants| destination(grants, request.uri()));
         // wasmtime may run the request in a task of its own.
         Box::new(self.container.account.owner().poll(async move {

@@ -88,8 +88,10 @@ fn limited_store<T: Accounted>(
     guest: T,
     container: &Arc<Container>,
 ) -> wasmtime::Result<Store<T>> {
-    let (mut store, mut sampler) = (Store::new(engine, guest), Sampler::new(container));
+    let mut store = Store::new(engine, guest);
+    let mut sampler = Sampler::new(container);
     enforce(&mut store, move |store, hook| sampler.observe(store, hook));
+    // Fuel only makes the guest yield; it must never run out.
     store.set_fuel(u64::MAX)?;
     store.fuel_async_yield_interval(Some(FUEL_YIELD_INTERVAL))?;
     Ok(store)

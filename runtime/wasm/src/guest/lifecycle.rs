@@ -30,7 +30,12 @@ struct State {
 impl State {
     /// Records a declaration; returns when to report it, unless no further report is needed.
     fn declare(&mut self, ready: bool, now: Instant) -> Option<Instant> {
-        if std::mem::replace(&mut self.ready, ready) == ready || self.report_at.is_some_and(|at| at > now) {
+        if self.ready == ready {
+            return None;
+        }
+        self.ready = ready;
+        // A report carries no value, so a pending one covers this change too.
+        if self.report_at.is_some_and(|at| at > now) {
             return None;
         }
         self.report_at = Some(self.report_at.map_or(now, |last| now.max(last + REPORT_INTERVAL)));
@@ -61,8 +66,11 @@ impl Lifecycle {
 
     /// Records a stop request; of several, the one that ends first counts.
     pub(crate) fn ends_within(&self, grace: Duration) {
+        let Some(deadline) = Instant::now().checked_add(grace) else { return };
         let mut state = self.state.lock();
-        state.killed_at = state.killed_at.into_iter().chain(Instant::now().checked_add(grace)).min();
+        if state.killed_at.is_none_or(|at| deadline < at) {
+            state.killed_at = Some(deadline);
+        }
     }
 
     /// The time until the container is killed, if it was asked to end.
@@ -73,7 +81,8 @@ impl Lifecycle {
     /// Changes the readiness, and tells the kubelet.
     pub(crate) fn declare(&self, ready: bool, container: &Container) {
         let Some(at) = self.state.lock().declare(ready, Instant::now()) else { return };
-        let (events, pod) = (self.events.clone(), container.record().pod().clone());
+        let events = self.events.clone();
+        let pod = container.record().pod().clone();
         sampan_util::spawn(async move {
             tokio::time::sleep_until(at).await;
             // This fails if no receiver exists.

@@ -70,9 +70,10 @@ impl InterfaceMismatch {
         component: &Component,
         flavor: Flavor,
     ) -> wasmtime::Result<Self> {
-        let (engine, signature) = (component.engine(), component.component_type());
-        let (mut stubs, mut can_listen) =
-            (Stubs { engine, resources: Vec::new(), missing: Vec::new() }, false);
+        let engine = component.engine();
+        let signature = component.component_type();
+        let mut stubs = Stubs { engine, resources: Vec::new(), missing: Vec::new() };
+        let mut can_listen = false;
         for (name, import) in signature.imports(engine) {
             can_listen |= name.starts_with("wasi:sockets/");
             stubs.define(&mut linker.root(), (&linked_name(name), name), &import.ty)?;
@@ -101,17 +102,14 @@ impl InterfaceMismatch {
             warnings.push(("MissingImports", message));
         }
         if !self.exports.is_empty() {
-            let others = || {
+            let message = if let Some(handler) = self.foreign_handler() {
+                format!("{subject} {handler}")
+            } else {
+                let names = listed(&self.exports);
                 let cure = "export a handler of wasi:http, of messages or of cron events, or a command";
-                format!("exports {}, which sampan does not call; {cure}", listed(&self.exports))
+                format!("{subject} exports {names}, which sampan does not call; {cure}")
             };
-            warnings.push((
-                "UnsupportedExport",
-                format!(
-                    "{subject} {}",
-                    self.foreign_handler().map_or_else(others, |handler| handler.to_string())
-                ),
-            ));
+            warnings.push(("UnsupportedExport", message));
         }
         warnings
     }
@@ -137,18 +135,25 @@ impl Stubs<'_> {
         match item {
             ComponentItem::ComponentFunc(function) => {
                 let is_missing = define_trap(within, name, function, not_provided(shown)).is_ok();
-                self.missing.extend(is_missing.then(|| shown.to_owned()));
+                if is_missing {
+                    self.missing.push(shown.to_owned());
+                }
             }
             ComponentItem::Resource(resource) if !self.resources.contains(resource) => {
                 self.resources.push(*resource);
                 let _ = within.resource(name, ResourceType::host::<()>(), |_, _| Ok(()));
             }
             ComponentItem::ComponentInstance(interface) => {
-                let (mut instance, before, mut functions) = (within.instance(name)?, self.missing.len(), 0);
+                let mut instance = within.instance(name)?;
+                let before = self.missing.len();
+                let mut functions = 0;
                 for (name, export) in interface.exports(self.engine) {
-                    functions += usize::from(matches!(export.ty, ComponentItem::ComponentFunc(_)));
+                    if matches!(export.ty, ComponentItem::ComponentFunc(_)) {
+                        functions += 1;
+                    }
                     self.define(&mut instance, (name, &format!("{name} of {shown}")), &export.ty)?;
                 }
+                // An interface that is missing entirely is listed once, in place of its functions.
                 if functions > 0 && self.missing.len() == before + functions {
                     self.missing.truncate(before);
                     self.missing.push(shown.to_owned());
@@ -182,8 +187,11 @@ fn not_provided(name: &str) -> String {
 fn linked_name(import: &str) -> String {
     let Some((interface, version)) = import.split_once('@') else { return import.to_owned() };
     let package = interface.strip_prefix("wasi:").and_then(|rest| rest.split('/').next());
-    let series = version.rsplit_once('.').filter(|_| is_final(version)).map(|(series, _)| series);
-    match series.filter(|_| package.is_some_and(|package| VERSIONED.contains(&package))) {
+    let is_versioned = package.is_some_and(|package| VERSIONED.contains(&package));
+    if !is_versioned || !is_final(version) {
+        return import.to_owned();
+    }
+    match version.rsplit_once('.').map(|(series, _)| series) {
         Some("0.2") => format!("{interface}@{P2_VERSION}"),
         Some("0.3") => format!("{interface}@{P3_VERSION}"),
         _ => import.to_owned(),

@@ -18,7 +18,7 @@ pub(crate) mod sockets;
 
 use std::sync::Arc;
 
-use wasmtime::component::ResourceTable;
+use wasmtime::component::{Resource, ResourceTable};
 use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
@@ -134,4 +134,9 @@ impl Accounted for CoreGuest {
     fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable) {
         (&mut self.account, self.wasi.ctx().table)
     }
+}
+
+/// A borrowed handle of a resource, because wasmtime's functions take handles by value.
+fn borrow<T: 'static>(resource: &Resource<T>) -> Resource<T> {
+    Resource::new_borrow(resource.rep())
 }

@@ -1,5 +1,4 @@
-//! Images linked with the host's functions: ready for instantiation, shared by all containers
-//! of the image.
+//! Images that [`crate::linker`] has linked: ready for instantiation, and shared by all containers of the image.
 
 use std::io;
 use std::sync::{Arc, OnceLock};

@@ -94,7 +94,8 @@ impl udp::HostSocket for Guest {
         to: String,
         payload: Vec<u8>,
     ) -> Result<Result<(), String>> {
-        let (grants, net) = (self.launch.grants.clone(), self.net().clone());
+        let grants = self.launch.grants.clone();
+        let net = self.net().clone();
         let socket = &self.table().get(&socket)?.socket;
         let sent = async {
             let to = parse(&to)?;
@@ -113,13 +114,15 @@ impl udp::HostSocket for Guest {
         socket: Resource<Socket>,
         timeout: u32,
     ) -> Result<Result<Option<Datagram>, String>> {
-        let (socket, mut payload) = (&self.table().get(&socket)?.socket, Vec::with_capacity(MAX_BYTES));
-        let received =
-            tokio::time::timeout(Duration::from_millis(timeout.into()), socket.recv_buf_from(&mut payload))
-                .await;
-        let received = received.ok().transpose().map_err(wit_error);
-        Ok(received
-            .map(|received| received.map(|(_, sender)| Datagram { sender: sender.to_string(), payload })))
+        let socket = &self.table().get(&socket)?.socket;
+        let mut payload = Vec::with_capacity(MAX_BYTES);
+        let timeout = Duration::from_millis(timeout.into());
+        let received = tokio::time::timeout(timeout, socket.recv_buf_from(&mut payload)).await;
+        Ok(match received {
+            Ok(Ok((_, sender))) => Ok(Some(Datagram { sender: sender.to_string(), payload })),
+            Ok(Err(error)) => Err(wit_error(error)),
+            Err(_elapsed) => Ok(None),
+        })
     }
 
     async fn drop(&mut self, socket: Resource<Socket>) -> Result<()> {

@@ -29,13 +29,16 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 async fn threshold(container: &Container, host: Option<&HostState>, launch: &Arc<Launch>) -> usize {
     let cache = host.map(|host| &host.log_level);
     let cached = cache.and_then(|cache| *cache.lock());
-    if let Some((level, _)) = cached.filter(|(_, read)| read.elapsed() < MAX_AGE) {
+    if let Some((level, read_at)) = cached
+        && read_at.elapsed() < MAX_AGE
+    {
         return level;
     }
     let name = config::get(launch, "LOG_LEVEL".to_owned()).await.ok().flatten();
     let name = name.as_deref().unwrap_or("info").trim().to_ascii_uppercase().replace("WARNING", "WARN");
     let known = NAMES.iter().position(|known| *known == name);
     let level = known.unwrap_or(Level::Info as usize);
+    // The warning is not repeated each time that the cache expires.
     if known.is_none() && cached.is_none_or(|(before, _)| before != level) {
         container.log.line(&format!("warning: LOG_LEVEL is not one of {}; using INFO", NAMES.join(", ")));
     }

@@ -9,8 +9,7 @@ use wasmtime::component::{Accessor, HasSelf, Resource};
 use self::bindings::wasmcloud::secrets0_1_0_draft::store::{SecretValue, SecretsError};
 use self::bindings::wasmcloud::{secrets0_1_0_draft as v1, secrets2_1_0 as v2};
 use super::{delete, push_resource};
-use crate::container::Launch;
-use crate::container::config;
+use crate::container::{Launch, config};
 use crate::fs::inside;
 use crate::guest::Guest;
 
@@ -47,7 +46,8 @@ fn read(launch: &Launch, key: &str) -> io::Result<Option<Vec<u8>>> {
 }
 
 async fn get(launch: Arc<Launch>, key: String) -> Result<Secret, SecretsError> {
-    let (name, failed) = (key.clone(), |error: io::Error| SecretsError::Io(error.to_string()));
+    let name = key.clone();
+    let failed = |error: io::Error| SecretsError::Io(error.to_string());
     let value = match launch.blocking(move |launch| read(launch, &name)).await.map_err(failed)? {
         Some(bytes) => String::from_utf8(bytes),
         None => Ok(config::get(&launch, key).await.map_err(failed)?.ok_or(SecretsError::NotFound)?),

@@ -102,8 +102,10 @@ impl container::Host for Guest {
             alpn,
             insecure,
         });
-        Ok(NextRequest::new(host, tls.as_ref())
-            .map(|next| self.outgoing.next = Some(next))
-            .map_err(wit_error))
+        match NextRequest::new(host, tls.as_ref()) {
+            Ok(next) => self.outgoing.next = Some(next),
+            Err(error) => return Ok(Err(wit_error(error))),
+        }
+        Ok(Ok(()))
     }
 }

@@ -5,8 +5,11 @@
 //! become the pod's own address; when it connects, the loopback address does,
 //! and connections within the cluster use the pod's own address as their source. For connections to the outside the
 //! kernel chooses the source, because responses could not reach a pod's address. A service's address is replaced by
-//! that of one of its pods. [`view`] translates the addresses that a guest reads. Guests of host-network pods are not
-//! restricted. Where the machine lacks the pods' addresses, [`ports`] translates them once more, next to the socket.
+//! that of one of its pods. [`view`] translates the addresses that a guest reads. Guests of host-network pods use the
+//! node's addresses. Where the machine lacks the pods' addresses, [`ports`] translates them once more, next to the
+//! socket.
+//!
+//! A pod that also has Linux containers does have a network namespace; see [`namespace`].
 
 mod names;
 mod namespace;
@@ -213,8 +216,10 @@ impl PodNet {
         // Without an address of this family the wildcard is refused, so that a server falls back to the other family.
         let own = if is_localhost(ip) {
             self.loopback(ip)?
+        } else if ip.is_unspecified() {
+            self.own(ip)?
         } else {
-            self.own(ip).filter(|_| ip.is_unspecified())?
+            return None;
         };
         Some(SocketAddr::new(own, wanted.port()))
     }
@@ -233,9 +238,12 @@ impl PodNet {
     #[must_use]
     pub(crate) fn connection_target(&self, wanted: SocketAddr) -> SocketAddr {
         let wanted = destination(wanted);
-        let endpoint = || self.network.endpoint(&self.pod, self.own(wanted.ip()), wanted);
-        let endpoint = if self.host_network { None } else { endpoint() };
-        endpoint.unwrap_or_else(|| self.connect_address(wanted))
+        if !self.host_network
+            && let Some(endpoint) = self.network.endpoint(&self.pod, self.own(wanted.ip()), wanted)
+        {
+            return endpoint;
+        }
+        self.connect_address(wanted)
     }
 
     /// The destination of a guest's datagrams or connection, without replacing services.
@@ -278,8 +286,11 @@ impl PodNet {
         if self.host_network || !self.network.is_cluster(remote.ip()) {
             return ports::machine_source(remote);
         }
+        let own = self.own(remote.ip())?;
         // A loopback address cannot be the source for destinations outside the machine.
-        let own = self.own(remote.ip()).filter(|own| remote.ip().is_loopback() || !own.is_loopback())?;
+        if own.is_loopback() && !remote.ip().is_loopback() {
+            return None;
+        }
         Some(SocketAddr::new(own, 0))
     }
 
@@ -358,6 +369,7 @@ impl PodNet {
         if let Ok(address) = name.trim_start_matches('[').trim_end_matches(']').parse() {
             return Ok(vec![address]);
         }
+        // A DNS name has at most 253 characters.
         if name.is_empty() || name.len() > 253 || name.contains(|c: char| c.is_whitespace() || c == '/') {
             return Err(ResolveError::Invalid);
         }

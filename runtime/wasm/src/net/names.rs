@@ -10,10 +10,16 @@ pub(super) fn own_names(
     aliases: &[(IpAddr, Vec<String>)],
 ) -> Vec<IpAddr> {
     if name == "localhost" {
-        let ipv6 = addresses.iter().any(IpAddr::is_ipv6).then_some(IpAddr::V6(Ipv6Addr::LOCALHOST));
-        let ipv4 = (ipv6.is_none() || addresses.iter().any(IpAddr::is_ipv4))
-            .then_some(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        return ipv4.into_iter().chain(ipv6).collect();
+        let has_ipv4 = addresses.iter().any(IpAddr::is_ipv4);
+        let has_ipv6 = addresses.iter().any(IpAddr::is_ipv6);
+        let mut loopback = Vec::new();
+        if has_ipv4 || !has_ipv6 {
+            loopback.push(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        }
+        if has_ipv6 {
+            loopback.push(IpAddr::V6(Ipv6Addr::LOCALHOST));
+        }
+        return loopback;
     }
     if name.eq_ignore_ascii_case(hostname) {
         return addresses.to_vec();

@@ -14,7 +14,9 @@ pub(super) fn set(port: u16) {
         return;
     };
     let numbers = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    numbers.take(MAX_DESCRIPTORS).for_each(|number| set_if_bound(number, port));
+    for number in numbers.take(MAX_DESCRIPTORS) {
+        set_if_bound(number, port);
+    }
 }
 
 #[allow(unsafe_code, reason = "the safe calls need a descriptor that is owned or borrowed")]

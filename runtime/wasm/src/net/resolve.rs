@@ -12,7 +12,7 @@ use super::{PodConnectivity, Transport};
 /// Why a name did not resolve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
-    /// The text is no valid name.
+    /// The string is not a valid name.
     #[error("not a host name")]
     Invalid,
     /// The name does not exist or has no address.

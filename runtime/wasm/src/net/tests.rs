@@ -139,7 +139,8 @@ impl PodConnectivity for Privileged {
 #[test]
 fn a_pod_without_an_ipv6_address_has_an_ipv6_loopback_address_of_its_own() {
     let net = net_in(Arc::new(Privileged::default()), false);
-    let (named, stand_in) = (address("[::1]:80"), address("[fd00::7]:80"));
+    let named = address("[::1]:80");
+    let stand_in = address("[fd00::7]:80");
     assert_eq!(net.bind_address(named), Some(stand_in));
     assert_eq!(net.socket_target(named, Transport::Tcp), stand_in);
     assert_eq!(net.source_address(stand_in), Some(address("[fd00::7]:0")));

@@ -39,7 +39,8 @@ impl UdpFlows {
                 true
             }
             (false, true) => self.0.lock().get(&peer).is_some_and(|last| now < *last + FLOW_TIMEOUT),
-            (both, _) => both,
+            (true, true) => true,
+            (false, false) => false,
         }
     }
 }
@@ -51,7 +52,8 @@ mod tests {
     #[test]
     fn the_side_that_may_not_begin_may_reply_for_a_while() {
         for (first, second) in [(Initiator::Pod, Initiator::Remote), (Initiator::Remote, Initiator::Pod)] {
-            let (exchanges, now) = (UdpFlows::default(), Instant::now());
+            let exchanges = UdpFlows::default();
+            let now = Instant::now();
             let peer = |port| SocketAddr::from(([10, 42, 0, 2], port));
             let permits = |port, sender, at| exchanges.permits(peer(port), sender, at, |by| by == first);
             assert!(!permits(53, second, now));

@@ -102,19 +102,26 @@ impl PodNet {
             }
         }
         // A pod's client on the wildcard address gets replies at the pod's address, if that is translated.
-        let own = self
-            .own(target.ip())
-            .filter(|own| is_any(target) && !self.host_network && ports::is_translated(*own));
-        let address = own.map_or(target, |own| SocketAddr::new(own, 0));
-        let address = ports::record(transport, address, bound, Some(owner));
-        self.record_bind(named.ip(), if own.is_some() { bound } else { address }, transport);
+        if is_any(target)
+            && !self.host_network
+            && let Some(own) = self.own(target.ip())
+            && ports::is_translated(own)
+        {
+            ports::record(transport, SocketAddr::new(own, 0), bound, Some(owner));
+            self.record_bind(named.ip(), bound, transport);
+        } else {
+            let address = ports::record(transport, target, bound, Some(owner));
+            self.record_bind(named.ip(), address, transport);
+        }
     }
 
     /// A socket was bound to `bound`, because the guest has named `named`: to bind it, or as a destination.
     pub(crate) fn record_bind(&self, named: IpAddr, bound: SocketAddr, transport: Transport) {
         if !self.host_network && self.addresses.contains(&bound.ip()) {
             self.loopback_ports.set(self.network.public_address(bound).port(), named);
-            self.sends_from_own_address.fetch_or(transport == Transport::Udp, Relaxed);
+            if transport == Transport::Udp {
+                self.sends_from_own_address.store(true, Relaxed);
+            }
         }
     }
 
@@ -160,16 +167,18 @@ impl PodNet {
             return None;
         }
         let port = address.port();
+        // Only a socket on the wildcard address can conflict with a bind to an unused address.
         let (error, protocol) = match transport {
             Transport::Tcp => (TcpListener::bind((UNUSED, port)).err()?, "TCP"),
             Transport::Udp => (UdpSocket::bind((UNUSED, port)).err()?, "UDP"),
         };
-        (error.kind() == ErrorKind::AddrInUse).then(|| {
-            format!(
-                "another program of this machine uses {protocol} port {port} on all addresses; use another port, bind \
-                 that program to the machine's own addresses, or run the node as root on a kernel with nftables"
-            )
-        })
+        if error.kind() != ErrorKind::AddrInUse {
+            return None;
+        }
+        Some(format!(
+            "another program of this machine uses {protocol} port {port} on all addresses; use another port, bind \
+             that program to the machine's own addresses, or run the node as root on a kernel with nftables"
+        ))
     }
 }
 
@@ -181,8 +190,9 @@ mod tests {
     #[test]
     fn a_guest_gets_back_the_name_that_it_has_used_for_its_pod() {
         let net = net(false);
-        let (server, client, other) =
-            (address("127.42.0.7:80"), address("127.42.0.7:40000"), address("127.42.0.9:5"));
+        let server = address("127.42.0.7:80");
+        let client = address("127.42.0.7:40000");
+        let other = address("127.42.0.9:5");
         net.record_bind(Ipv4Addr::UNSPECIFIED.into(), server, Transport::Tcp);
         assert_eq!((net.shown_local(server, None), net.shown_remote(client, Some(server))), (server, client));
         net.record_destination(address("127.0.0.1:80"));

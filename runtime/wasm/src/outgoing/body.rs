@@ -58,7 +58,7 @@ pub(super) struct TimeoutBody {
 
 impl TimeoutBody {
     pub(super) fn new(body: Incoming, pause: Duration, connection: Arc<PooledConnection>) -> Self {
-        let connection = (!body.is_end_stream()).then_some(connection);
+        let connection = if body.is_end_stream() { None } else { Some(connection) };
         Self { body, pause, clock: Box::pin(sleep(pause)), connection }
     }
 }

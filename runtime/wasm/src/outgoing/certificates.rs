@@ -68,7 +68,7 @@ impl Certificates {
         files: MaterialisedFiles,
         threads: FileThreads,
     ) -> Self {
-        let path = |path: &str| (!path.is_empty()).then(|| Path::new(working_dir).join(path));
+        let path = |path: &str| if path.is_empty() { None } else { Some(Path::new(working_dir).join(path)) };
         let file = variable("SSL_CERT_FILE").as_deref().and_then(path);
         let directories = variable("SSL_CERT_DIR").unwrap_or_default().split(':').filter_map(path).collect();
         Self {
@@ -101,13 +101,9 @@ impl Certificates {
             let sources = self.sources.clone();
             let pem = self.threads.run(move || sources.read(Path::new(SERVICE_ACCOUNT_CA))).await;
             if let Ok(Some(pem)) = pem {
-                let authorities = Authorities::from_pem(&pem);
-                return configure(
-                    authorities
-                        .map_err(|source| TlsConfigError::CaFile { path: SERVICE_ACCOUNT_CA, source })?
-                        .into(),
-                )
-                .map(offer_http2);
+                let authorities = Authorities::from_pem(&pem)
+                    .map_err(|source| TlsConfigError::CaFile { path: SERVICE_ACCOUNT_CA, source })?;
+                return configure(authorities.into()).map(offer_http2);
             }
         }
         Ok(self.defaults().await?.http)

@@ -1,5 +1,5 @@
 //! Outgoing requests of `wasi:http` guests: HTTP/1.1 and HTTP/2, from the pod's own address, with the pod's own names,
-//! and with the proxies and CA certificates that the container's environment names.
+//! and with the proxies and CA certificates that the container's environment names. The MQTT client uses [`dial`] too.
 
 mod body;
 mod certificates;
@@ -105,7 +105,8 @@ impl Client {
         if let Some(host) = next.as_ref().and_then(|next| next.host.clone()) {
             head.headers.insert(http::header::HOST, host);
         }
-        let (target, is_repeatable) = (Target::of(&head)?, is_repeatable(&head));
+        let target = Target::of(&head)?;
+        let is_repeatable = is_repeatable(&head);
         let uploaded = CancellationToken::new();
         let body = Upload::boxed(body, uploaded.clone());
         // A body that is not sent stays open meanwhile, so that the guest can finish it.
@@ -132,12 +133,8 @@ impl Client {
             };
         };
         drop(unused);
-        Ok(for_guest(
-            response,
-            connection,
-            uploaded,
-            options.between_bytes_timeout.unwrap_or(DEFAULT_TIMEOUT),
-        ))
+        let pause = options.between_bytes_timeout.unwrap_or(DEFAULT_TIMEOUT);
+        Ok(for_guest(response, connection, uploaded, pause))
     }
 
     async fn connect(&self, target: &Target, next: Option<&NextRequest>) -> Result<PooledConnection, Error> {
@@ -160,7 +157,7 @@ fn for_guest(
     pause: Duration,
 ) -> (Response<WasiBody>, Driver) {
     let connection = Arc::new(connection);
-    let uploading = (!uploaded.is_cancelled()).then(|| connection.clone());
+    let uploading = if uploaded.is_cancelled() { None } else { Some(connection.clone()) };
     let driver: Driver = Box::new(async move {
         uploaded.cancelled().await;
         drop(uploading);
@@ -179,7 +176,8 @@ pub(crate) async fn dial(net: &PodNet, host: &str, port: u16) -> Result<TcpStrea
     let mut failed = Error::DestinationNotFound;
     for address in addresses {
         let wanted = SocketAddr::new(address, port);
-        let (remote, itself) = (net.connection_target(wanted), net.connect_address(wanted));
+        let remote = net.connection_target(wanted);
+        let itself = net.connect_address(wanted);
         if !net.permits(remote, SocketAddrUse::TcpConnect) {
             failed = Error::DestinationIpProhibited;
             continue;

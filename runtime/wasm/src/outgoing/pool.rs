@@ -132,10 +132,11 @@ impl Pool {
 
     /// The descriptor for a new connection. At the container's cap, an idle connection is closed for it.
     pub(super) fn descriptor(&self) -> Result<Lease, Error> {
-        self.account.descriptors().take(1).or_else(|| self.evict()).ok_or_else(|| {
+        let lease = self.account.descriptors().take(1).or_else(|| self.evict());
+        if lease.is_none() {
             self.account.report_shortage();
-            Error::ConnectionLimitReached
-        })
+        }
+        lease.ok_or(Error::ConnectionLimitReached)
     }
 
     fn evict(&self) -> Option<Lease> {
@@ -151,7 +152,8 @@ impl Pool {
         descriptor: Lease,
     ) -> Result<PooledConnection, Error> {
         let OpenedStream { stream, version, proxy, forbidden } = opened;
-        let (owner, closed) = (self.account.owner(), self.ended.child_token());
+        let owner = self.account.owner();
+        let closed = self.ended.child_token();
         let (sender, driver) = if version == Version::HTTP_2 {
             let (sender, driver) = client::http2_with(stream, http2_options(owner, closed.clone())).await?;
             (Sender::Http2(sender), driver)

@@ -56,7 +56,9 @@ pub(super) fn for_connection(
         let host = head.headers.remove(HOST).and_then(|host| host.to_str().ok().map(str::to_owned));
         Uri::builder().scheme(scheme).authority(host.unwrap_or_else(|| target.origin.authority()))
     } else if let Some(proxy) = proxy {
-        head.headers.extend(proxy.authorization.clone().map(|value| (PROXY_AUTHORIZATION, value)));
+        if let Some(authorization) = &proxy.authorization {
+            head.headers.append(PROXY_AUTHORIZATION, authorization.clone());
+        }
         Uri::builder().scheme(scheme).authority(target.origin.authority())
     } else {
         Uri::builder()

@@ -175,7 +175,8 @@ async fn echo(tls: Option<TlsAcceptor>) -> u16 {
 }
 
 async fn serve(mut stream: TcpStream, number: u32, tls: Option<TlsAcceptor>) {
-    let (mut first, mut tunnel) = ([0], String::new());
+    let mut first = [0];
+    let mut tunnel = String::new();
     if stream.peek(&mut first).await.is_ok() && first == *b"C" {
         let head = read_head(&mut stream).await;
         tunnel = format!(" in {}", head.lines().next().unwrap());
@@ -227,8 +228,10 @@ async fn seen(client: &Client, request: Request<WasiBody>) -> Result<String, Err
 
 #[tokio::test]
 async fn connections_are_reused_until_they_expire() {
-    let (node, port) = (Node::new(), echo(None).await);
-    let (client, url) = (node.client(&[]), format!("http://upstream:{port}/path?query"));
+    let node = Node::new();
+    let port = echo(None).await;
+    let client = node.client(&[]);
+    let url = format!("http://upstream:{port}/path?query");
     for request in [get(&url), post(&url, "text/plain", vec![Frame::data("text".into())]), get(&url)] {
         assert_eq!(seen(&client, request).await.unwrap(), "1 HTTP/1.1 /path?query");
     }
@@ -245,8 +248,10 @@ async fn connections_are_reused_until_they_expire() {
 
 #[tokio::test]
 async fn idle_connections_give_way() {
-    let (node, port) = (Node::new(), echo(None).await);
-    let (client, url) = (node.client(&[]), format!("http://upstream:{port}/"));
+    let node = Node::new();
+    let port = echo(None).await;
+    let client = node.client(&[]);
+    let url = format!("http://upstream:{port}/");
     let mut unread = Vec::new();
     for _ in 0..MAX_IDLE + 2 {
         let request = post(&url, "text/plain", vec![Frame::data("text".into())]);
@@ -293,8 +298,10 @@ async fn only_a_request_that_reads_is_repeated_when_the_server_closes_a_reused_c
 
 #[tokio::test]
 async fn grpc_uses_http2_without_tls_and_has_trailers_both_ways() {
-    let (node, port) = (Node::new(), echo(None).await);
-    let (client, url) = (node.client(&[]), format!("http://upstream:{port}/a.B/C"));
+    let node = Node::new();
+    let port = echo(None).await;
+    let client = node.client(&[]);
+    let url = format!("http://upstream:{port}/a.B/C");
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static("0"));
     let mut responses = Vec::new();
@@ -315,7 +322,8 @@ async fn grpc_uses_http2_without_tls_and_has_trailers_both_ways() {
 
 #[tokio::test]
 async fn servers_are_verified_with_the_containers_certificates_and_may_choose_http2() {
-    let (node, (acceptor, pem)) = (Node::new(), tls("upstream"));
+    let node = Node::new();
+    let (acceptor, pem) = tls("upstream");
     let url = format!("https://upstream:{}/", echo(Some(acceptor)).await);
     node.write("etc/ca.pem", &pem);
     node.write("etc/other.pem", &tls("upstream").1);
@@ -349,9 +357,12 @@ async fn servers_are_verified_with_the_containers_certificates_and_may_choose_ht
 
 #[tokio::test]
 async fn requests_follow_the_containers_proxies() {
-    let (node, (acceptor, pem)) = (Node::new(), tls("server.invalid"));
+    let node = Node::new();
+    let (acceptor, pem) = tls("server.invalid");
     node.write("ca.pem", &pem);
-    let (plain, secure, direct) = (echo(None).await, echo(Some(acceptor)).await, echo(None).await);
+    let plain = echo(None).await;
+    let secure = echo(Some(acceptor)).await;
+    let direct = echo(None).await;
     let client = node.client(&[
         ("http_proxy", format!("http://a:b@upstream:{plain}").as_str()),
         ("HTTPS_PROXY", format!("upstream:{secure}").as_str()),
@@ -379,10 +390,12 @@ async fn requests_follow_the_containers_proxies() {
 
 #[tokio::test]
 async fn policies_and_the_loopback_guard_apply_to_pooled_connections_and_behind_proxies() {
-    let (node, server, proxy) = (Node::new(), echo(None).await, echo(None).await);
+    let node = Node::new();
+    let server = echo(None).await;
+    let proxy = echo(None).await;
     let url = format!("http://upstream:{server}/");
-    let (direct, proxied) =
-        (node.client(&[]), node.client(&[("HTTP_PROXY", format!("upstream:{proxy}").as_str())]));
+    let direct = node.client(&[]);
+    let proxied = node.client(&[("HTTP_PROXY", format!("upstream:{proxy}").as_str())]);
     let is_prohibited = async |client: &Client, url: &str| {
         matches!(seen(client, get(url)).await, Err(Error::DestinationIpProhibited))
     };
@@ -414,7 +427,8 @@ async fn errors_say_why_a_host_cannot_be_reached() {
 
 #[tokio::test]
 async fn a_request_to_a_silent_server_times_out_and_its_connection_is_closed() {
-    let (node, silent) = (Node::new(), TcpListener::bind((UPSTREAM, 0)).await.unwrap());
+    let node = Node::new();
+    let silent = TcpListener::bind((UPSTREAM, 0)).await.unwrap();
     let request = post(&format!("http://{}/", silent.local_addr().unwrap()), "application/grpc", Vec::new());
     let options =
         RequestOptions { first_byte_timeout: Some(Duration::from_millis(50)), ..RequestOptions::default() };

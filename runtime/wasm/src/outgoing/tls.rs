@@ -67,7 +67,9 @@ impl Settings {
         let identity = self.identity.as_ref().map(|(chain, key)| ClientIdentity::from_pem(chain, key));
         let identity = identity.transpose()?;
         let mut config = client_config(trust, identity)?;
-        config.alpn_protocols.extend(self.alpn.clone().map(String::into_bytes));
+        if let Some(name) = &self.alpn {
+            config.alpn_protocols.push(name.clone().into_bytes());
+        }
         Ok(config)
     }
 }

@@ -17,7 +17,7 @@ use wasmtime_wasi_http::p2::bindings::http::types::{
 use wasmtime_wasi_http::{WasiHttp, WasiHttpCtxView, WasiHttpView};
 
 use super::{Instance, Store};
-use crate::guest::Guest;
+use crate::guest::{Guest, borrow};
 
 /// Defines a function whose body has the guest's HTTP state.
 macro_rules! define {
@@ -178,6 +178,7 @@ fn define_requests(instance: &mut Instance<'_>) -> Result<()> {
 }
 
 fn define_responses(instance: &mut Instance<'_>) -> Result<()> {
+    type Outcome = Result<Resource<OutgoingResponse>, Error>;
     define!(instance, "[constructor]outgoing-response", |http, status: u16, headers: Resource<Fields>| {
         let headers = HostFields::clone(http, headers)?;
         let response = HostOutgoingResponse::new(http, headers)?;
@@ -187,14 +188,13 @@ fn define_responses(instance: &mut Instance<'_>) -> Result<()> {
     define!(instance, "[method]outgoing-response.write", |http, this: Resource<OutgoingResponse>| {
         Ok((HostOutgoingResponse::body(http, this)?,))
     });
-    define!(instance, "[static]response-outparam.set", |http,
-                                                        this: Resource<ResponseOutparam>,
-                                                        response: Result<
-        Resource<OutgoingResponse>,
-        Error,
-    >| {
-        HostResponseOutparam::set(http, this, response.map_err(ErrorCode::from))
-    });
+    define!(
+        instance,
+        "[static]response-outparam.set",
+        |http, this: Resource<ResponseOutparam>, response: Outcome| {
+            HostResponseOutparam::set(http, this, response.map_err(ErrorCode::from))
+        }
+    );
     define!(
         instance,
         "[method]future-incoming-response.get",
@@ -232,10 +232,6 @@ type Trailers = Result<Option<Resource<Fields>>, ErrorCode>;
 fn trailers(http: &mut WasiHttpCtxView<'_>, this: Resource<FutureTrailers>) -> Result<Option<Trailers>> {
     let polled = HostFutureTrailers::get(http, this)?;
     polled.transpose().map_err(|()| format_err!("the trailers were already taken"))
-}
-
-fn borrow<T: 'static>(resource: &Resource<T>) -> Resource<T> {
-    Resource::new_borrow(resource.rep())
 }
 
 fn valid(part: &str, outcome: Result<(), ()>) -> Result<()> {

@@ -63,7 +63,8 @@ pub(super) fn placeholders(thread: Thread) -> io::Result<&'static (Dir, File)> {
 
 /// The entry for a handle. It shares the handle's file: closing a duplicate could block too.
 pub(super) fn entry(handle: &Handle, flags: OpenFlags) -> io::Result<Descriptor> {
-    let ((reads, writes), mut mode) = (flags.access(), OpenMode::empty());
+    let (reads, writes) = flags.access();
+    let mut mode = OpenMode::empty();
     mode.set(OpenMode::READ, reads);
     mode.set(OpenMode::WRITE, writes);
     entry_on(handle, mode, Thread::Files)
@@ -85,14 +86,18 @@ pub(super) fn move_to_guest_thread(entry: &mut Descriptor, handle: &Handle) -> i
 
 fn entry_on(handle: &Handle, mode: OpenMode, thread: Thread) -> io::Result<Descriptor> {
     let permissions = if handle.volume.read_only { FsPerms::ReadOnly } else { FsPerms::ReadWrite };
-    let ((directory, file), fields) = (placeholders(thread)?, (handle.file.clone(), permissions, mode));
+    let (directory, file) = placeholders(thread)?;
     Ok(if handle.kind == FileKind::Directory {
         let mut directory = directory.clone();
-        (directory.dir, directory.perms, directory.open_mode) = fields;
+        directory.dir = handle.file.clone();
+        directory.perms = permissions;
+        directory.open_mode = mode;
         Descriptor::Dir(directory)
     } else {
         let mut file = file.clone();
-        (file.file, file.perms, file.open_mode) = fields;
+        file.file = handle.file.clone();
+        file.perms = permissions;
+        file.open_mode = mode;
         Descriptor::File(file)
     })
 }

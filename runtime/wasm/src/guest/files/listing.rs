@@ -32,7 +32,8 @@ pub(super) struct Dirents {
 impl Dirents {
     /// Reads a whole directory.
     pub(super) fn read(directory: &Handle) -> io::Result<Self> {
-        let (mut all, own) = (Self::default(), Metadata::from_file(directory)?);
+        let mut all = Self::default();
+        let own = Metadata::from_file(directory)?;
         all.push(".", &own);
         // A guest may not see the parent.
         all.push("..", &own);
@@ -46,6 +47,7 @@ impl Dirents {
 
     fn push(&mut self, name: &str, metadata: &Metadata) {
         self.offsets.push(self.bytes.len());
+        // A `dirent` has the next entry's cookie, the inode, the name's length, and the type padded to four bytes.
         self.bytes.extend((self.offsets.len() as u64).to_le_bytes());
         self.bytes.extend(inode(metadata).to_le_bytes());
         self.bytes.extend((name.len() as u32).to_le_bytes());

@@ -194,8 +194,8 @@ macro_rules! for_version {
             })?;
             type Link = (Receiver, types::PathFlags, String, Receiver, String);
             change(instance, "link-at", |guest, (this, lookup, path, to, new): Link| {
-                let (to, follows) = (guest.handle(&to)?, lookup.contains(types::PathFlags::SYMLINK_FOLLOW));
-                if follows {
+                let to = guest.handle(&to)?;
+                if lookup.contains(types::PathFlags::SYMLINK_FOLLOW) {
                     return Ok((this, operation(|_| Err(Errno::INVAL.into()))));
                 }
                 Ok((this, operation(move |directory| directory.link(path.as_ref(), &to, new.as_ref()))))

@@ -98,7 +98,11 @@ fn errno(error: io::Error) -> Error {
 }
 
 fn lower(result: Result<(), Error>) -> wasmtime::Result<i32> {
-    Ok(i32::from(u16::from(result.map_or_else(Error::downcast, |()| Ok(Errno::Success))?)))
+    let code = match result {
+        Ok(()) => Errno::Success,
+        Err(error) => error.downcast()?,
+    };
+    Ok(i32::from(u16::from(code)))
 }
 
 /// A call of the guest.
@@ -139,18 +143,19 @@ impl<'a> Call<'a> {
         if length.cast_unsigned() as usize > self.fuel {
             return Err(Errno::Nomem.into());
         }
-        Ok(self
-            .memory
-            .as_cow_str(GuestPtr::new((address.cast_unsigned(), length.cast_unsigned())))?
-            .into_owned())
+        let string = GuestPtr::new((address.cast_unsigned(), length.cast_unsigned()));
+        Ok(self.memory.as_cow_str(string)?.into_owned())
     }
 
     /// Lets wasmtime's next call on a descriptor run on this thread, if it cannot block. Then returns the entry that
     /// [`Self::restore_entry`] must put back.
     fn allow_in_place(&mut self, fd: i32, access: Access<'_>) -> Option<Descriptor> {
-        let handle =
-            &self.files.get(&fd).filter(|opened| access.thread(&opened.handle) == Thread::Guest)?.handle;
-        move_to_guest_thread(find(self.wasi, |file| Arc::ptr_eq(file, &handle.file)).ok()?, handle).ok()
+        let handle = &self.files.get(&fd)?.handle;
+        if access.thread(handle) != Thread::Guest {
+            return None;
+        }
+        let entry = find(self.wasi, |file| Arc::ptr_eq(file, &handle.file)).ok()?;
+        move_to_guest_thread(entry, handle).ok()
     }
 
     fn restore_entry(&mut self, entry: Descriptor) {
@@ -179,10 +184,10 @@ impl<'a> Call<'a> {
 
     /// The given offset, or else the descriptor's.
     fn offset(&mut self, fd: i32, given: Option<i64>) -> Result<u64, Error> {
-        given.map_or_else(
-            || self.wasi.fd_tell(&mut self.memory, fd.into()),
-            |offset| Ok(offset.cast_unsigned()),
-        )
+        match given {
+            Some(offset) => Ok(offset.cast_unsigned()),
+            None => self.wasi.fd_tell(&mut self.memory, fd.into()),
+        }
     }
 
     async fn seek(&mut self, fd: i32, offset: u64) -> Result<(), Error> {
@@ -197,7 +202,8 @@ impl<'a> Call<'a> {
         result: i32,
     ) -> Result<(), Error> {
         let file = not_directory(self.opened(fd)?.handle, SystemErrno::BADF).map_err(errno)?;
-        let (buffer, offset) = (self.buffer(vector, count)?, self.offset(fd, at)?);
+        let buffer = self.buffer(vector, count)?;
+        let offset = self.offset(fd, at)?;
         // The buffer must exist before as much is allocated.
         let most = self.memory.as_cow(buffer)?.len().min(self.fuel);
         let bytes = file.read(offset, most).await.map_err(errno)?;
@@ -215,10 +221,11 @@ impl<'a> Call<'a> {
         at: Option<i64>,
         result: i32,
     ) -> Result<(), Error> {
-        let (OpenDescriptor { handle, appends, .. }, buffer) =
-            (self.opened(fd)?, self.buffer(vector, count)?);
+        let OpenDescriptor { handle, appends, .. } = self.opened(fd)?;
+        let buffer = self.buffer(vector, count)?;
         let mut end = self.offset(fd, at)?;
-        let (start, mut done) = (if appends { Position::End } else { Position::At(end) }, 0);
+        let start = if appends { Position::End } else { Position::At(end) };
+        let mut done = 0;
         // In pieces, so that a large buffer is not copied at once. An error after the first is left for the next call.
         while done < buffer.len() as usize {
             let piece = {
@@ -226,7 +233,10 @@ impl<'a> Call<'a> {
                 Bytes::copy_from_slice(all.get(done..all.len().min(done + MAX_WRITE)).unwrap_or_default())
             };
             match handle.write(start.after(done), piece).await {
-                Ok((count, behind)) => (done, end) = (done + count, behind),
+                Ok((count, behind)) => {
+                    done += count;
+                    end = behind;
+                }
                 Err(error) if done == 0 => return Err(errno(error)),
                 Err(_) => break,
             }
@@ -245,9 +255,14 @@ impl<'a> Call<'a> {
         result: i32,
     ) -> Result<(), Error> {
         crate::account::yield_if_due().await;
-        let (directory, size) = (self.directory(fd)?, size.cast_unsigned() as usize);
+        let directory = self.directory(fd)?;
+        let size = size.cast_unsigned() as usize;
         let opened = self.files.get_mut(&fd).ok_or(Errno::Badf)?;
-        let dirents = match opened.dirents.take().filter(|_| cookie != 0) {
+        // Cookie 0 begins a new listing; the others are positions in the previous one.
+        if cookie == 0 {
+            opened.dirents = None;
+        }
+        let dirents = match opened.dirents.take() {
             Some(dirents) => dirents,
             None => Arc::new(directory.run(Dirents::read).await.map_err(errno)?),
         };
@@ -293,7 +308,8 @@ impl<'a> Call<'a> {
         let own = replace(self.wasi, |file| Arc::ptr_eq(file, &directory.file), Descriptor::Dir(devices))?;
         let mut name = Vec::from(if handle.kind == FileKind::Directory { "." } else { "null" });
         let path = GuestPtr::new((0, name.len() as u32));
-        let (memory, none) = (&mut GuestMemory::Unshared(&mut name), Rights::empty());
+        let memory = &mut GuestMemory::Unshared(&mut name);
+        let none = Rights::empty();
         self.wasi.set_hostcall_fuel(self.fuel);
         let opening = self.wasi.path_open(
             memory,
@@ -319,18 +335,15 @@ impl<'a> Call<'a> {
         count: i32,
         result: i32,
     ) -> Result<bool, Error> {
-        if self
-            .files
-            .values()
-            .all(|opened| opened.handle.is_local() || opened.handle.kind == FileKind::Directory)
-        {
+        let never_blocks = |handle: &Handle| handle.is_local() || handle.kind == FileKind::Directory;
+        if self.files.values().all(|opened| never_blocks(&opened.handle)) {
             return Ok(false);
         }
-        let (mut event, mut ready) = (GuestPtr::<types::Event>::new(events.cast_unsigned()), 0);
-        for element in
-            GuestPtr::<[types::Subscription]>::new((subscriptions.cast_unsigned(), count.cast_unsigned()))
-                .iter()
-        {
+        let mut event = GuestPtr::<types::Event>::new(events.cast_unsigned());
+        let mut ready = 0;
+        let subscriptions =
+            GuestPtr::<[types::Subscription]>::new((subscriptions.cast_unsigned(), count.cast_unsigned()));
+        for element in subscriptions.iter() {
             let types::Subscription { userdata, u } = self.memory.read(element?)?;
             let (type_, fd) = match u {
                 SubscriptionU::FdRead(file) => (types::Eventtype::FdRead, file.file_descriptor),
@@ -341,7 +354,8 @@ impl<'a> Call<'a> {
                 let fd_readwrite = types::EventFdReadwrite { nbytes: 1, flags: types::Eventrwflags::empty() };
                 self.memory
                     .write(event, types::Event { userdata, error: Errno::Success, type_, fd_readwrite })?;
-                (event, ready) = (event.add(1)?, ready + 1);
+                event = event.add(1)?;
+                ready += 1;
             }
         }
         if ready > 0 {
@@ -378,9 +392,9 @@ macro_rules! delegate {
             crate::account::yield_if_due().await;
             let entry: Option<Descriptor> = $in_place;
             let standard = standard::$name($call.wasi, &mut $call.memory, $fd, $($argument),*);
-            let code = match $call.files.get(&$fd).filter(|_| entry.is_none()) {
-                Some(opened) => opened.handle.volume.threads.enter(standard).await,
-                None => standard.await,
+            let code = match $call.files.get(&$fd) {
+                Some(opened) if entry.is_none() => opened.handle.volume.threads.enter(standard).await,
+                _ => standard.await,
             };
             if let Some(entry) = entry {
                 $call.restore_entry(entry);
@@ -428,18 +442,16 @@ pub(crate) fn add_to_core_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Re
 }
 
 fn open_flags(lookup: i32, open: i32, rights: i64, modes: Fdflags) -> Result<OpenFlags, Error> {
-    let (rights, mut access) = (Rights::from_bits_truncate(rights.cast_unsigned()), DescriptorFlags::empty());
-    for (is_asked, flag) in [
-        (rights.contains(Rights::FD_READ), DescriptorFlags::READ),
-        (rights.contains(Rights::FD_WRITE), DescriptorFlags::WRITE),
-        (
-            modes.intersects(Fdflags::SYNC | Fdflags::DSYNC | Fdflags::RSYNC),
-            DescriptorFlags::FILE_INTEGRITY_SYNC,
-        ),
-    ] {
-        if is_asked {
-            access |= flag;
-        }
+    let rights = Rights::from_bits_truncate(rights.cast_unsigned());
+    let mut access = DescriptorFlags::empty();
+    if rights.contains(Rights::FD_READ) {
+        access |= DescriptorFlags::READ;
+    }
+    if rights.contains(Rights::FD_WRITE) {
+        access |= DescriptorFlags::WRITE;
+    }
+    if modes.intersects(Fdflags::SYNC | Fdflags::DSYNC | Fdflags::RSYNC) {
+        access |= DescriptorFlags::FILE_INTEGRITY_SYNC;
     }
     Ok(p2::open_flags(Lookupflags::try_from(lookup)?.into(), Oflags::try_from(open)?.into(), access)?)
 }
@@ -454,10 +466,11 @@ fn define_descriptors(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
                 if !reserve_descriptor(&mut caller.as_context_mut()) {
                     return lower(Err(Errno::Mfile.into()));
                 }
-                let (mut call, (fd, lookup, path, length, open, rights, _, modes, result)) =
-                    (Call::of(&mut caller)?, arguments);
+                let mut call = Call::of(&mut caller)?;
+                let (fd, lookup, path, length, open, rights, _, modes, result) = arguments;
                 let opened = async {
-                    let (path, modes) = (call.string(path, length)?, Fdflags::try_from(modes)?);
+                    let path = call.string(path, length)?;
+                    let modes = Fdflags::try_from(modes)?;
                     call.open(fd, path, open_flags(lookup, open, rights, modes)?, modes, result).await
                 };
                 lower(opened.await)
@@ -466,20 +479,26 @@ fn define_descriptors(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
     )?;
     // A handle is dropped after wasmtime's entry, since it decides where the file is closed.
     define!(linker, fd_close(fd: i32), |call| {
-        standard::fd_close(call.wasi, &mut call.memory, fd).await.inspect(|_| drop(call.files.remove(&fd)))
+        let code = standard::fd_close(call.wasi, &mut call.memory, fd).await?;
+        call.files.remove(&fd);
+        Ok(code)
     });
     define!(linker, fd_renumber(from: i32, to: i32), |call| {
         let code = standard::fd_renumber(call.wasi, &mut call.memory, from, to).await?;
         if code == 0 {
             let moved = call.files.remove(&from);
             call.files.remove(&to);
-            call.files.extend(moved.map(|opened| (to, opened)));
+            if let Some(opened) = moved {
+                call.files.insert(to, opened);
+            }
         }
         Ok(code)
     });
     define!(linker, fd_fdstat_set_flags(fd: i32, modes: i32), |call| {
         let code = standard::fd_fdstat_set_flags(call.wasi, &mut call.memory, fd, modes)?;
-        if let Some(opened) = call.files.get_mut(&fd).filter(|_| code == 0) {
+        if code == 0
+            && let Some(opened) = call.files.get_mut(&fd)
+        {
             opened.appends = Fdflags::try_from(modes)?.contains(Fdflags::APPEND);
         }
         Ok(code)
@@ -534,17 +553,20 @@ fn define_changes(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
         (call.directory(fd)?, operation(move |directory| directory.remove_file(path.as_ref())))
     });
     change!(linker, path_symlink(target, target_length, fd, path, length), |call| {
-        let (target, path) = (call.string(target, target_length)?, call.string(path, length)?);
+        let target = call.string(target, target_length)?;
+        let path = call.string(path, length)?;
         (call.directory(fd)?, operation(move |directory| directory.symlink(target.as_ref(), path.as_ref())))
     });
     change!(linker, path_rename(fd, path, length, to, new, new_length), |call| {
-        let (path, to, new) =
-            (call.string(path, length)?, call.directory(to)?, call.string(new, new_length)?);
+        let path = call.string(path, length)?;
+        let to = call.directory(to)?;
+        let new = call.string(new, new_length)?;
         (call.directory(fd)?, operation(move |directory| directory.rename(path.as_ref(), &to, new.as_ref())))
     });
     change!(linker, path_link(fd, lookup, path, length, to, new, new_length), |call| {
-        let (path, to, new) =
-            (call.string(path, length)?, call.directory(to)?, call.string(new, new_length)?);
+        let path = call.string(path, length)?;
+        let to = call.directory(to)?;
+        let new = call.string(new, new_length)?;
         if Lookupflags::try_from(lookup)?.contains(Lookupflags::SYMLINK_FOLLOW) {
             return Err(Errno::Inval.into());
         }

@@ -30,11 +30,14 @@ macro_rules! delegate {
                 Box::new(async move {
                     crate::account::yield_if_due().await;
                     let guest = store.data_mut();
-                    let (threads, entry) = (guest.container().threads.clone(), guest.allow_in_place(&this, $access)?);
+                    let threads = guest.container().threads.clone();
+                    let entry = guest.allow_in_place(&this, $access)?;
                     let mut files = guest.filesystem();
                     let call = HostDescriptor::$name(&mut files, this, $($argument),*);
                     let result = if entry.is_some() { call.await } else { threads.enter(call).await };
-                    entry.map(|entry| guest.restore_entry(entry)).transpose()?;
+                    if let Some(entry) = entry {
+                        guest.restore_entry(entry)?;
+                    }
                     match result {
                         Ok(value) => Ok((Ok(value),)),
                         Err(error) => Ok((Err(error.downcast()?),)),
@@ -87,11 +90,13 @@ type Open = (Receiver, types::PathFlags, String, types::OpenFlags, types::Descri
 
 async fn open_at(mut store: Store<'_>, (this, lookup, path, open, access): Open) -> Lowered<Receiver> {
     let flags = match open_flags(lookup, open, access) {
-        Ok(flags) if reserve_descriptor(&mut store) => flags,
-        // There is no error code for too many open files.
-        Ok(_) => return Ok((Err(ErrorCode::InsufficientMemory),)),
+        Ok(flags) => flags,
         Err(code) => return Ok((Err(code),)),
     };
+    if !reserve_descriptor(&mut store) {
+        // There is no error code for too many open files.
+        return Ok((Err(ErrorCode::InsufficientMemory),));
+    }
     let directory = store.data().handle(&this)?;
     match directory.open_when_ready(path, flags).await {
         Ok(opened) => Ok((Ok(store.data_mut().add_handle(opened.into(), flags)?),)),
@@ -142,8 +147,12 @@ fn define_data(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()>
         |store: Store<'_>, (this, length, offset): (Receiver, u64, u64)| {
             let handle = store.data().handle(&this);
             Box::new(async move {
-                let (file, most) = (not_directory(handle?, Errno::BADF), length.min(CHUNK as u64) as usize);
-                let read = async move { file?.read(offset, most).await }.await;
+                let most = length.min(CHUNK as u64) as usize;
+                let file = not_directory(handle?, Errno::BADF);
+                let read = match file {
+                    Ok(file) => file.read(offset, most).await,
+                    Err(error) => Err(error),
+                };
                 let with_end = |bytes: Vec<u8>| {
                     let is_end = bytes.is_empty();
                     (bytes, is_end)
@@ -166,10 +175,8 @@ fn define_data(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()>
         &method("read-via-stream"),
         |mut store: Store<'_>, (this, offset): (Receiver, u64)| {
             let file = not_directory(store.data().handle(&this)?, Errno::ISDIR);
-            push_stream(
-                store.data_mut(),
-                file.map(|file| Box::new(Input::new(file, offset..u64::MAX)) as DynInputStream),
-            )
+            let stream = file.map(|file| Box::new(Input::new(file, offset..u64::MAX)) as DynInputStream);
+            push_stream(store.data_mut(), stream)
         },
     )?;
     instance.func_wrap(
@@ -185,10 +192,8 @@ fn define_data(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()>
 
 fn output(guest: &mut Guest, this: &Receiver, position: Position) -> Lowered<Resource<DynOutputStream>> {
     let file = guest.handle(this)?;
-    push_stream(
-        guest,
-        file.check_writable().map(|()| Box::new(Output::new(file, position)) as DynOutputStream),
-    )
+    let stream = file.check_writable().map(|()| Box::new(Output::new(file, position)) as DynOutputStream);
+    push_stream(guest, stream)
 }
 
 fn push_stream<T: Send + 'static>(guest: &mut Guest, stream: io::Result<T>) -> Lowered<Resource<T>> {

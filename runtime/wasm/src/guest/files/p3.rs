@@ -52,7 +52,9 @@ macro_rules! delegate {
                     let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
                     let call = <WasiFilesystem as HostDescriptorWithStore<Guest>>::$name(&files, this, $($argument),*);
                     let result = if entry.is_some() { call.await } else { threads.enter(call).await };
-                    entry.map(|entry| accessor.with(|mut store| store.data_mut().restore_entry(entry))).transpose()?;
+                    if let Some(entry) = entry {
+                        accessor.with(|mut store| store.data_mut().restore_entry(entry))?;
+                    }
                     match result {
                         Ok(value) => Ok((Ok(value),)),
                         Err(error) => Ok((Err(error.downcast()?),)),
@@ -87,15 +89,13 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
         |accessor: &Accessor<Guest>, (this, lookup, path, open, access): Open| {
             Box::pin(async move {
                 let flags = match open_flags(lookup, open, access) {
-                    Ok(flags)
-                        if accessor.with(|mut store| reserve_descriptor(&mut store.as_context_mut())) =>
-                    {
-                        flags
-                    }
-                    // There is no error code for too many open files.
-                    Ok(_) => return Ok((Err(ErrorCode::InsufficientMemory),)),
+                    Ok(flags) => flags,
                     Err(code) => return Ok((Err(code),)),
                 };
+                if !accessor.with(|mut store| reserve_descriptor(&mut store.as_context_mut())) {
+                    // There is no error code for too many open files.
+                    return Ok((Err(ErrorCode::InsufficientMemory),));
+                }
                 let directory = accessor.with(|mut store| store.data_mut().handle(&this))?;
                 match directory.open_when_ready(path, flags).await {
                     Ok(opened) => Ok((Ok(
@@ -179,8 +179,11 @@ impl Drop for CompletionSender {
 fn chunks(file: Arc<Handle>, offset: u64) -> BoxStream<'static, Result<BytesMut, ErrorCode>> {
     let next = |(file, offset): (Arc<Handle>, u64)| async move {
         let bytes = file.read(offset, READ_BYTES).await.map_err(code)?;
+        if bytes.is_empty() {
+            return Ok(None);
+        }
         let offset = offset.saturating_add(bytes.len() as u64);
-        Ok::<_, ErrorCode>((!bytes.is_empty()).then(|| (BytesMut::from(Bytes::from(bytes)), (file, offset))))
+        Ok::<_, ErrorCode>(Some((BytesMut::from(Bytes::from(bytes)), (file, offset))))
     };
     stream::try_unfold((file, offset), next).boxed()
 }
@@ -192,7 +195,10 @@ fn entries(directory: Arc<Handle>) -> BoxStream<'static, Result<DirectoryEntry, 
         if batch.is_empty() {
             let read = directory.run(|directory| {
                 directory.check_directory()?;
-                let mut listing = listing.map_or_else(|| cap_primitives::fs::read_base_dir(directory), Ok)?;
+                let mut listing = match listing {
+                    Some(listing) => listing,
+                    None => cap_primitives::fs::read_base_dir(directory)?,
+                };
                 let present = listing.by_ref().filter_map(|entry| examine(entry).transpose());
                 let batch: Batch =
                     present.take(ENTRIES_PER_READ).map(|entry| entry.map(describe).map_err(code)).collect();
@@ -282,7 +288,8 @@ fn write(
     mut data: StreamReader<u8>,
     position: Position,
 ) -> wasmtime::Result<(FutureReader<StreamOutcome>,)> {
-    let (file, (mut end, outcome)) = (store.data().handle(this)?, CompletionSender::new(&mut store)?);
+    let file = store.data().handle(this)?;
+    let (mut end, outcome) = CompletionSender::new(&mut store)?;
     match file.check_writable() {
         Ok(()) => data.pipe(&mut store, Writer { file, position, writing: None, end })?,
         Err(error) => {
@@ -311,9 +318,12 @@ impl StreamConsumer<Guest> for Writer {
         source: Source<'_, u8>,
         finish: bool,
     ) -> Poll<wasmtime::Result<StreamResult>> {
-        let (this, mut source) = (self.get_mut(), source.as_direct(store));
+        let this = self.get_mut();
+        let mut source = source.as_direct(store);
         let writing = this.writing.get_or_insert_with(|| {
-            let (file, position, offered) = (this.file.clone(), this.position, source.remaining());
+            let file = this.file.clone();
+            let position = this.position;
+            let offered = source.remaining();
             let bytes = Bytes::copy_from_slice(offered.get(..CHUNK).unwrap_or(offered));
             async move { file.write(position, bytes).await }.boxed()
         });

@@ -22,8 +22,10 @@ fn start_operation<T: Send + 'static>(
     waiting: fn(AbortOnDropJoinHandle<T>) -> T,
 ) -> T {
     let mut operation = operation.boxed();
-    let early = (&mut operation).now_or_never();
-    early.unwrap_or_else(|| waiting(wasmtime_wasi::runtime::spawn(Owner::current().poll(operation))))
+    if let Some(state) = (&mut operation).now_or_never() {
+        return state;
+    }
+    waiting(wasmtime_wasi::runtime::spawn(Owner::current().poll(operation)))
 }
 
 fn failed(error: io::Error) -> StreamError {
@@ -53,7 +55,8 @@ impl Input {
 
     fn next(&self, size: usize) -> impl Future<Output = ReadState> + use<> {
         let left = usize::try_from(self.range.end.saturating_sub(self.range.start)).unwrap_or(usize::MAX);
-        let (handle, offset) = (self.handle.clone(), self.range.start);
+        let handle = self.handle.clone();
+        let offset = self.range.start;
         async move {
             match handle.read(offset, size.min(left).min(CHUNK)).await {
                 Ok(bytes) if bytes.is_empty() => ReadState::Closed,
@@ -179,7 +182,7 @@ impl OutputStream for Output {
     }
 
     fn check_write(&mut self) -> StreamResult<usize> {
-        Ok(self.position()?.map_or(0, |_| CHUNK))
+        Ok(if self.position()?.is_some() { CHUNK } else { 0 })
     }
 
     /// A write to a file must not overtake what the guest does next; one to a pipe may never end.

@@ -19,7 +19,8 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         if !reserve_descriptor(&mut store) {
             return Ok((Err(network::ErrorCode::NewSocketLimit),));
         }
-        let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
+        let net = store.data_mut().net().clone();
+        let mut sockets = store.data_mut().sockets();
         p2::lower(net.inside(|| tcp_create_socket::Host::create_tcp_socket(&mut sockets, family))?)
     })?;
     let mut udp = linker.instance(&format!("wasi:sockets/udp-create-socket@{P2_VERSION}"))?;
@@ -30,7 +31,8 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
                 if !reserve_descriptor(&mut store) {
                     return Ok((Err(network::ErrorCode::NewSocketLimit),));
                 }
-                let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
+                let net = store.data_mut().net().clone();
+                let mut sockets = store.data_mut().sockets();
                 p2::lower(
                     net.inside_async(udp_create_socket::Host::create_udp_socket(&mut sockets, family))
                         .await?,
@@ -45,7 +47,8 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
             if !reserve_descriptor(&mut store) {
                 return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
             }
-            let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
+            let net = store.data_mut().net().clone();
+            let mut sockets = store.data_mut().sockets();
             p3::lower(net.inside(|| HostTcpSocket::create(&mut sockets, family))?)
         },
     )?;
@@ -56,7 +59,8 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
                 if !reserve_descriptor(&mut store) {
                     return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
                 }
-                let (net, mut sockets) = (store.data_mut().net().clone(), store.data_mut().sockets());
+                let net = store.data_mut().net().clone();
+                let mut sockets = store.data_mut().sockets();
                 p3::lower(net.inside_async(HostUdpSocket::create(&mut sockets, family)).await?)
             })
         },

@@ -19,7 +19,7 @@ use wasmtime_wasi::p2::{DynPollable, Pollable, SocketError, TcpSocket, UdpSocket
 use wasmtime_wasi::sockets::WasiSocketsView as _;
 
 use super::after_bind;
-use crate::guest::{Guest, P2_VERSION};
+use crate::guest::{Guest, P2_VERSION, borrow};
 use crate::net::{ResolveError, Transport};
 
 /// The result of a guest's call: a value or an error code; or a trap.
@@ -41,11 +41,6 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
 /// A standard function that returns one of a socket's two addresses.
 type Getter<S> = fn(&mut Guest, Resource<S>) -> Result<IpSocketAddress, SocketError>;
 
-/// Another handle of a socket, for one more call.
-fn borrow<S: 'static>(socket: &Resource<S>) -> Resource<S> {
-    Resource::new_borrow(socket.rep())
-}
-
 /// Replaces the functions that return the local and the remote address of a kind of socket.
 fn addresses<S: 'static>(
     instance: &mut LinkerInstance<'_, Guest>,
@@ -57,7 +52,8 @@ fn addresses<S: 'static>(
         &format!("[method]{kind}.local-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let (peer, bound) = (remote(guest, borrow(&this)).ok(), local(guest, this));
+            let peer = remote(guest, borrow(&this)).ok();
+            let bound = local(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
             lower(
                 bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))),
@@ -68,7 +64,8 @@ fn addresses<S: 'static>(
         &format!("[method]{kind}.remote-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let (bound, peer) = (local(guest, borrow(&this)).ok(), remote(guest, this));
+            let bound = local(guest, borrow(&this)).ok();
+            let peer = remote(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
             lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end)))))
         },
@@ -135,7 +132,8 @@ async fn connect(
 }
 
 fn datagram_target(guest: &Guest, named: IpSocketAddress) -> Result<IpSocketAddress, SocketError> {
-    Ok(ports::destination(Transport::Udp, guest.net().socket_target(named.into(), Transport::Udp))?.into())
+    let remote = guest.net().socket_target(named.into(), Transport::Udp);
+    Ok(ports::destination(Transport::Udp, remote)?.into())
 }
 
 fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
@@ -267,11 +265,13 @@ fn names(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         |mut store: StoreContextMut<'_, Guest>, (network, name): (Resource<Network>, String)| {
             let guest = store.data_mut();
             guest.table().get(&network)?;
-            let (net, account) = (guest.net().clone(), &guest.container().account);
+            let net = guest.net().clone();
+            let account = &guest.container().account;
             let Ok(socket) = account.take_descriptors(1) else {
                 return Ok((Err(ErrorCode::NewSocketLimit),));
             };
             let answer = sampan_util::spawn(async move {
+                // The lease counts the resolver's socket until the lookup ends.
                 let _socket = socket;
                 net.resolve(&name).await
             });

@@ -15,7 +15,7 @@ use wasmtime_wasi::p3::sockets::SocketError;
 use wasmtime_wasi::sockets::{TcpSocket, UdpSocket, WasiSockets, WasiSocketsView as _};
 
 use super::after_bind;
-use crate::guest::{Guest, P3_VERSION};
+use crate::guest::{Guest, P3_VERSION, borrow};
 use crate::net::{ResolveError, Transport};
 
 type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
@@ -36,11 +36,6 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
 /// A standard function that returns one of a socket's two addresses.
 type Getter<S> = fn(&mut Guest, Resource<S>) -> Result<IpSocketAddress, SocketError>;
 
-/// Another handle of a socket, for one more call.
-fn borrow<S: 'static>(socket: &Resource<S>) -> Resource<S> {
-    Resource::new_borrow(socket.rep())
-}
-
 /// Replaces the functions that return the local and the remote address of a kind of socket.
 fn addresses<S: 'static>(
     instance: &mut LinkerInstance<'_, Guest>,
@@ -52,7 +47,8 @@ fn addresses<S: 'static>(
         &format!("[method]{kind}.get-local-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let (peer, bound) = (remote(guest, borrow(&this)).ok(), local(guest, this));
+            let peer = remote(guest, borrow(&this)).ok();
+            let bound = local(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
             lower(
                 bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))),
@@ -63,7 +59,8 @@ fn addresses<S: 'static>(
         &format!("[method]{kind}.get-remote-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let (bound, peer) = (local(guest, borrow(&this)).ok(), remote(guest, this));
+            let bound = local(guest, borrow(&this)).ok();
+            let peer = remote(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
             lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end)))))
         },
@@ -188,12 +185,8 @@ fn datagram_target(
 ) -> Result<IpSocketAddress, SocketError> {
     let remote = guest.net().socket_target(named, Transport::Udp);
     if let Some(source) = guest.net().source_address(remote) {
-        let result = HostUdpSocket::bind(
-            &mut guest.sockets(),
-            borrow(socket),
-            ports::source_bind_address(source).into(),
-        )
-        .now_or_never();
+        let address = ports::source_bind_address(source).into();
+        let result = HostUdpSocket::bind(&mut guest.sockets(), borrow(socket), address).now_or_never();
         if matches!(result, Some(Ok(()))) {
             let bound = HostUdpSocket::get_local_address(&mut guest.sockets(), borrow(socket));
             if let Ok(bound) = bound {

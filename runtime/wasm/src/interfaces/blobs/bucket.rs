@@ -14,7 +14,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::container::{Container, Launch};
 use crate::fs::{Handle, inside};
-use crate::interfaces::store::files::{encode, encode_in, remove};
+use crate::interfaces::store::files::{MAX_NAME_BYTES, encode, encode_in, remove};
 
 /// The directory of objects that are being written. No encoded name begins with a dot.
 const INCOMING: &str = ".incoming";
@@ -49,21 +49,25 @@ fn root(launch: &Launch) -> &Path {
 }
 
 pub(super) fn file_name(name: &str) -> io::Result<String> {
-    let encoded = Some(encode(name)).filter(|encoded| (1..=255).contains(&encoded.len()));
-    encoded.ok_or_else(|| {
-        io::Error::other("a name must have 1 to 255 bytes, where a slash or a percent sign counts as three")
-    })
+    let encoded = encode(name);
+    if !(1..=MAX_NAME_BYTES).contains(&encoded.len()) {
+        return Err(io::Error::other(
+            "a name must have 1 to 255 bytes, where a slash or a percent sign counts as three",
+        ));
+    }
+    Ok(encoded)
 }
 
 /// The name of an object's file in its bucket's directory.
 fn object_file(directory: &File, name: &str) -> io::Result<String> {
     file_name(name)?;
-    let encoded = Some(encode_in(directory, name)?).filter(|encoded| encoded.len() <= 255);
-    encoded.ok_or_else(|| {
-        io::Error::other(
+    let encoded = encode_in(directory, name)?;
+    if encoded.len() > MAX_NAME_BYTES {
+        return Err(io::Error::other(
             "a name must have at most 255 bytes, where a capital letter or a byte outside ASCII counts as three on macOS",
-        )
-    })
+        ));
+    }
+    Ok(encoded)
 }
 
 /// When a file was created, in seconds since 1970.
@@ -133,15 +137,18 @@ impl Bucket {
         Ok(names.peekable())
     }
 
-    pub(super) fn delete(&self, mut names: impl Iterator<Item = io::Result<String>>) -> io::Result<()> {
+    pub(super) fn delete(&self, names: impl Iterator<Item = io::Result<String>>) -> io::Result<()> {
         let directory = self.writable()?;
-        names.try_for_each(|name| remove(&directory, &object_file(&directory, &name?)?))?;
+        for name in names {
+            remove(&directory, &object_file(&directory, &name?)?)?;
+        }
         directory.sync_all()
     }
 
     pub(super) fn copy(&self, name: &str, target: &Self, target_name: &str) -> io::Result<()> {
         let copy = PartialObject::create(self.launch.clone())?;
-        let (mut object, mut buffer) = (self.object(name)?, vec![0; COPY_BYTES]);
+        let mut object = self.object(name)?;
+        let mut buffer = vec![0; COPY_BYTES];
         while let count @ 1.. = object.read(&mut buffer)? {
             copy.file.append(buffer.get(..count).unwrap_or_default())?;
         }
@@ -150,9 +157,11 @@ impl Bucket {
 
     pub(super) fn rename(&self, name: &str, target: &Self, target_name: &str) -> io::Result<()> {
         self.object(name)?;
-        let (from, to) = (self.writable()?, target.writable()?);
+        let from = self.writable()?;
+        let to = target.writable()?;
         from.rename(object_file(&from, name)?.as_ref(), &to, object_file(&to, target_name)?.as_ref())?;
-        to.sync_all().and_then(|()| from.sync_all())
+        to.sync_all()?;
+        from.sync_all()
     }
 }
 
@@ -177,6 +186,7 @@ impl PartialObject {
 
     /// Makes it an object of a bucket, durably.
     pub(super) fn finish(&self, bucket: &Bucket, name: &str) -> io::Result<()> {
+        // The data is synced before the rename, so that a crash cannot leave a partial object under its name.
         self.file.sync_data()?;
         let to = bucket.writable()?;
         Self::directory(&self.launch)?.rename(self.name.as_ref(), &to, object_file(&to, name)?.as_ref())?;
@@ -189,7 +199,8 @@ impl Drop for PartialObject {
     fn drop(&mut self) {
         // A file that stays is removed as abandoned, or with the container.
         if !self.is_finished.load(Relaxed) {
-            let (launch, name) = (self.launch.clone(), std::mem::take(&mut self.name));
+            let launch = self.launch.clone();
+            let name = std::mem::take(&mut self.name);
             drop(self.launch.threads.start(move || remove(&Self::directory(&launch)?, &name)));
         }
     }

@@ -47,7 +47,7 @@ pub(super) mod bindings {
 /// The most names that one call reads.
 const MAX_NAMES: u64 = 10_000;
 
-/// The result of a call: the guest gets errors as text.
+/// The result of a call: the guest gets errors as strings.
 type WitResult<T> = Result<Result<T, String>>;
 
 /// A range of an object that is being read.
@@ -94,7 +94,8 @@ impl Listing {
             .run(move || {
                 let read =
                     names.by_ref().take(count.min(MAX_NAMES) as usize).collect::<io::Result<Vec<_>>>()?;
-                Ok((read, names.peek().is_some().then_some((names, descriptor))))
+                let rest = if names.peek().is_some() { Some((names, descriptor)) } else { None };
+                Ok((read, rest))
             })
             .await?;
         self.0 = rest;
@@ -301,7 +302,8 @@ impl types::HostOutgoingValue for Guest {
 
 impl types::HostIncomingValue for Guest {
     async fn incoming_value_consume_sync(&mut self, download: Resource<Download>) -> WitResult<Vec<u8>> {
-        let (download, account) = (self.table().delete(download)?, &self.container().account);
+        let download = self.table().delete(download)?;
+        let account = &self.container().account;
         let limit = (account.limit() / 2).min(account.node().largest_copy() as u64);
         let Range { start, end } = download.range;
         if end - start > limit {

@@ -44,7 +44,9 @@ impl Upload {
     pub(super) fn new(container: &Container, descriptor: io::Result<Lease>) -> Self {
         let launch = container.launched().cloned();
         let created = start_operation(&container.threads, move || {
-            descriptor.and_then(|lease| Ok(Arc::new((PartialObject::create(launch?)?, lease))))
+            let lease = descriptor?;
+            let object = PartialObject::create(launch?)?;
+            Ok(Arc::new((object, lease)))
         });
         Self {
             body: Body(Arc::new(Mutex::new(Some(created))), container.threads.clone()),
@@ -55,8 +57,11 @@ impl Upload {
 
     /// The stream for its content; `None` from the second call on.
     pub(super) fn stream(&mut self) -> Option<DynOutputStream> {
-        (!std::mem::replace(&mut self.has_stream, true))
-            .then(|| Box::new(self.body.clone()) as DynOutputStream)
+        if self.has_stream {
+            return None;
+        }
+        self.has_stream = true;
+        Some(Box::new(self.body.clone()))
     }
 
     /// Sets the object that it becomes when it is finished.
@@ -89,9 +94,10 @@ impl Body {
 
 impl OutputStream for Body {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
-        let object = self.idle()?.filter(|_| bytes.len() <= WRITE_BYTES);
-        let object =
-            object.ok_or_else(|| StreamError::trap("the guest wrote more than check-write permitted"))?;
+        let object = match self.idle()? {
+            Some(object) if bytes.len() <= WRITE_BYTES => object,
+            _ => return Err(StreamError::trap("the guest wrote more than check-write permitted")),
+        };
         *self.0.lock() =
             Some(start_operation(&self.1, move || object.0.file.append(&bytes).map(|()| object)));
         Ok(())
@@ -102,7 +108,7 @@ impl OutputStream for Body {
     }
 
     fn check_write(&mut self) -> StreamResult<usize> {
-        Ok(self.idle()?.map_or(0, |_| WRITE_BYTES))
+        Ok(if self.idle()?.is_some() { WRITE_BYTES } else { 0 })
     }
 }
 

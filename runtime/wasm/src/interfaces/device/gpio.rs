@@ -48,12 +48,14 @@ fn request(chip: &File, offset: u32, settings: Settings) -> io::Result<File> {
         Bias::PullUp => PULL_UP,
         Bias::PullDown => PULL_DOWN,
     };
-    let flags = mode | bias | if settings.active_low { ACTIVE_LOW } else { 0 };
+    let polarity = if settings.active_low { ACTIVE_LOW } else { 0 };
+    let flags = mode | bias | polarity;
     let line = system::request_line(chip, offset, flags, settings.initial, settings.debounce_micros)?;
     rustix::fs::fcntl_setfl(&line, rustix::fs::OFlags::NONBLOCK)?;
     Ok(line)
 }
 
+/// Decodes a `gpio_v2_line_event`: `timestamp_ns` is at offset 0, `id` at 8, and `line_seqno` at 20.
 fn edge(event: &[u8]) -> Option<Edge> {
     let word = |at: usize| Some(u32::from_ne_bytes(*event.get(at..)?.first_chunk()?));
     Some(Edge {

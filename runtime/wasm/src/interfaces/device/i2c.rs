@@ -68,7 +68,8 @@ impl Bus {
         if address > MAX_ADDRESS {
             return Err(Error::Other);
         }
-        let (file, mut messages) = (self.0.clone(), messages(operations)?);
+        let file = self.0.clone();
+        let mut messages = messages(operations)?;
         if !messages.is_empty() {
             messages = self
                 .1

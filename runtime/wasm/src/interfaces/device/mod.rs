@@ -78,7 +78,8 @@ async fn open(
         .account
         .take_descriptors(1)
         .map_err(|source| DeviceError::NoDescriptor { name: name.to_owned(), source })?;
-    let (path, flags) = (device.host_path.clone(), libc::O_NONBLOCK | libc::O_NOCTTY);
+    let path = device.host_path.clone();
+    let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
     let opened = container
         .threads
         .run(move || prepare(File::options().read(true).write(true).custom_flags(flags).open(path)?));

@@ -56,6 +56,7 @@ impl Settings {
     fn prepare(&self, file: File) -> io::Result<File> {
         let mut terminal = termios::tcgetattr(&file)?;
         self.apply(&mut terminal)?;
+        // The lock comes before the settings, so that a port in use keeps its own.
         file.try_lock().map_err(|_| io::Error::other("the port is in use"))?;
         termios::tcsetattr(&file, OptionalActions::Now, &terminal)?;
         termios::tcflush(&file, QueueSelector::IFlush)?;
@@ -106,9 +107,9 @@ impl serial::HostPort for Guest {
     }
 
     async fn read(&mut self, port: Resource<Port>, max: u32, millis: u32) -> Result<Result<Vec<u8>, String>> {
-        Ok(read(self.table().get(&port)?.file()?, max.min(MAX_READ_BYTES) as usize, millis)
-            .await
-            .map_err(wit_error))
+        let file = self.table().get(&port)?.file()?;
+        let max = max.min(MAX_READ_BYTES) as usize;
+        Ok(read(file, max, millis).await.map_err(wit_error))
     }
 
     async fn write(

@@ -73,7 +73,8 @@ impl v2::Host for Guest {
         body: Vec<u8>,
         timeout_ms: u32,
     ) -> Result<Result<v2::BrokerMessage, String>> {
-        let (connection, limit) = (connection(self), Duration::from_millis(timeout_ms.into()));
+        let connection = connection(self);
+        let limit = Duration::from_millis(timeout_ms.into());
         let reply = async { connection?.request(subject::message(&subject, body, None), limit).await };
         Ok(reply.await.map(Into::into).map_err(|error| error.to_string()))
     }
@@ -128,8 +129,8 @@ impl Drop for BodyCollector {
 /// Reads a body to its end, and finds the broker for it.
 async fn collect(host: &Host, body: StreamReader<u8>) -> Result<Result<(Connection, Vec<u8>), Error>> {
     let (done, bytes) = oneshot::channel();
-    let (connection, limit) =
-        host.with(|mut access| (connection(access.get()), mqtt::max_message_bytes(access.get().container())));
+    let connection = host.with(|mut access| connection(access.get()));
+    let limit = host.with(|mut access| mqtt::max_message_bytes(access.get().container()));
     host.with(|access| body.pipe(access, BodyCollector { bytes: Vec::new(), limit, done: Some(done) }))?;
     let bytes = bytes.await.map_err(|_| Error::TooLarge(limit));
     Ok(connection.and_then(|connection| Ok((connection, bytes?))))
@@ -166,9 +167,8 @@ impl v3::HostWithStore<Guest> for HasSelf<Guest> {
     async fn publish(host: &Host, message: v3::BrokerMessage) -> Result<Result<(), v3::Error>> {
         let published = match collect(host, message.body).await? {
             Ok((connection, body)) => {
-                connection
-                    .publish(subject::message(&message.subject, body, message.reply_to.as_deref()))
-                    .await
+                let message = subject::message(&message.subject, body, message.reply_to.as_deref());
+                connection.publish(message).await
             }
             Err(error) => Err(error),
         };

@@ -90,7 +90,8 @@ impl Connection {
     /// Opens a database for a guest. The result does not borrow the guest.
     fn open(guest: &mut Guest, label: String) -> BoxFuture<'static, Result<Self, Error>> {
         guest.account.expect_companion(CONNECTION_BYTES);
-        let (container, grants) = (guest.container().clone(), guest.launch.grants.clone());
+        let container = guest.container().clone();
+        let grants = guest.launch.grants.clone();
         let host = guest.host.clone();
         Box::pin(async move {
             if grants.is_some_and(|grants| grants.check_database(&label).is_err()) {
@@ -106,6 +107,7 @@ impl Connection {
         let request =
             Request::Execute { statement, parameters: parameters.into_iter().map(Into::into).collect() };
         let mut slot = self.0.lock().await;
+        // The session is out of its slot during the exchange, so that a failure or a cancellation drops it.
         let mut session = slot.take().ok_or(Error::InvalidConnection)?;
         let result = session.exchange(&request).await?;
         *slot = Some(session);

@@ -62,18 +62,20 @@ impl Session {
     ) -> io::Result<(Self, Request)> {
         let host = host.ok_or_else(|| io::Error::other("the container's own program has no SQLite"))?;
         let program = host.sqlite().await.map_err(io::Error::other)?;
-        let leases = [container.account.take_command(), container.account.take_descriptors(1)];
-        let [command_slot, descriptor] = leases.map(|lease| lease.map_err(io::Error::other));
-        let (launch, stem) =
-            (container.launched()?.clone(), encode(if label.is_empty() { "default" } else { label }));
+        let command_slot = container.account.take_command().map_err(io::Error::other);
+        let descriptor = container.account.take_descriptors(1).map_err(io::Error::other);
+        let launch = container.launched()?.clone();
+        let stem = encode(if label.is_empty() { "default" } else { label });
         let directory = launch.variable("SAMPAN_SQLITE_DIR").unwrap_or("/var/lib/sqlite").to_owned();
-        let (path, name) = (format!("{directory}/{stem}.db"), format!("{stem}.db"));
+        let path = format!("{directory}/{stem}.db");
+        let name = format!("{stem}.db");
         let database = launch.blocking(move |launch| open_file(launch, directory.as_ref(), &name)).await;
         let database =
             database.map_err(|error| io::Error::other(format!("{path} cannot be opened: {error}")))?;
 
-        let (requests, responses, limit) =
-            (Pipe::default(), Pipe::default(), container.account.node().largest_copy());
+        let requests = Pipe::default();
+        let responses = Pipe::default();
+        let limit = container.account.node().largest_copy();
         let stdin = Stdin::new(requests.clone(), CancellationToken::new(), false);
         let streams =
             Stdio { stdout: Box::new(PipeStream::new(responses.clone(), false)), ..container.streams(stdin) };
@@ -126,9 +128,8 @@ async fn round_trip(
     limit: usize,
 ) -> io::Result<Response> {
     let message = postcard::to_stdvec(request).map_err(io::Error::other)?;
-    requests
-        .write(u32::try_from(message.len()).map_err(io::Error::other)?.to_le_bytes().to_vec().into())
-        .await;
+    let prefix = u32::try_from(message.len()).map_err(io::Error::other)?.to_le_bytes();
+    requests.write(prefix.to_vec().into()).await;
     requests.write(message.into()).await;
     let length = read(responses, 4).await?.try_into().map_or(0, u32::from_le_bytes) as usize;
     // The decoded values take many times the bytes of the smallest ones.

@@ -15,10 +15,13 @@ use crate::fs::{Handle, inside};
 use crate::system;
 
 const MAX_KEY_BYTES: usize = 4096;
+/// Percent-encoding triples a key at most, and a newline follows it.
 const MAX_HEADER_BYTES: usize = 3 * MAX_KEY_BYTES + 1;
 pub(super) const MAX_VALUE_BYTES: usize = 16 << 20;
 /// The bytes of the keys in one page of a list.
 pub(super) const PAGE_BYTES: usize = 4 << 20;
+/// The longest file name (`NAME_MAX`).
+pub(crate) const MAX_NAME_BYTES: usize = 255;
 const HASHED: &str = "%%";
 /// The file that a writer fills and then renames. No key's name begins with a dot.
 const UNFINISHED: &str = ".new";
@@ -30,7 +33,7 @@ pub(super) fn check_size(what: &str, bytes: usize, limit: usize) -> io::Result<(
     Ok(())
 }
 
-/// A text as a file's name that is not hidden.
+/// Encodes a string as the name of a file that is not hidden.
 pub(crate) fn encode(key: &str) -> String {
     encode_also(key, |_| false)
 }
@@ -76,8 +79,10 @@ pub(super) fn file_name(directory: &File, key: &str) -> io::Result<String> {
 
 fn shorten_name(key: &str, encoded: String) -> io::Result<String> {
     check_size("the key", key.len(), MAX_KEY_BYTES)?;
-    let name = Some(encoded).filter(|name| (1..=255).contains(&name.len()));
-    Ok(name.unwrap_or_else(|| format!("{HASHED}{}", sampan_util::hex::encode(&Sha256::digest(key)))))
+    if (1..=MAX_NAME_BYTES).contains(&encoded.len()) {
+        return Ok(encoded);
+    }
+    Ok(format!("{HASHED}{}", sampan_util::hex::encode(&Sha256::digest(key))))
 }
 
 fn header(name: &str, key: &str) -> String {
@@ -105,8 +110,10 @@ pub(super) fn write(directory: &Handle, entries: &[Entry]) -> io::Result<()> {
         let file = directory.create_file(UNFINISHED)?;
         if let Err(error) = file.append(header(&name, key).as_bytes()).and_then(|()| file.append(value)) {
             // A value that does not fit must not keep the rest of the volume.
-            return remove(directory, UNFINISHED).and(Err(error));
+            remove(directory, UNFINISHED)?;
+            return Err(error);
         }
+        // The data is synced before the rename, so that a crash leaves the old value or the new one.
         file.sync_data()?;
         directory.rename(UNFINISHED.as_ref(), directory, name.as_ref())?;
     }
@@ -123,7 +130,8 @@ pub(crate) fn remove(directory: &Handle, name: &str) -> io::Result<()> {
 
 /// About `room` bytes of keys from the directory's entry number `cursor` on, and the next cursor.
 pub(super) fn keys(directory: &File, cursor: u64, mut room: usize) -> io::Result<(Vec<String>, Option<u64>)> {
-    let (mut keys, mut next) = (Vec::new(), None);
+    let mut keys = Vec::new();
+    let mut next = None;
     for (index, name) in (0..).zip(inside::names(directory)?).filter(|(index, _)| *index >= cursor) {
         if room == 0 {
             next = Some(index);
@@ -131,7 +139,8 @@ pub(super) fn keys(directory: &File, cursor: u64, mut room: usize) -> io::Result
         }
         let mut encoded = name?;
         if encoded.starts_with(HASHED) {
-            let Some(file) = inside::file(directory, &std::mem::take(&mut encoded))? else { continue };
+            let Some(file) = inside::file(directory, &encoded)? else { continue };
+            encoded.clear();
             BufReader::new(file.take(MAX_HEADER_BYTES as u64)).read_line(&mut encoded)?;
             encoded.pop();
         } else if encoded.starts_with('.') {
@@ -183,7 +192,8 @@ mod tests {
         for (key, value) in &entries {
             assert_eq!(&get(&directory, key).unwrap(), value);
         }
-        let (mut listed, mut cursor) = (Vec::new(), Some(0));
+        let mut listed = Vec::new();
+        let mut cursor = Some(0);
         while let Some(at) = cursor {
             let (page, next) = keys(&directory, at, 5).unwrap();
             assert!(page.len() < all.len());

@@ -35,7 +35,8 @@ impl Bucket {
     fn open(container: &Container, name: &str) -> io::Result<Self> {
         let launch = container.launched()?.clone();
         let root = Path::new(launch.variable("SAMPAN_STORE_DIR").unwrap_or("/var/lib/keyvalue"));
-        let path = root.join(files::directory_name(if name.is_empty() { "default" } else { name })?).into();
+        let name = if name.is_empty() { "default" } else { name };
+        let path = root.join(files::directory_name(name)?).into();
         Ok(Self { launch, path })
     }
 
@@ -46,8 +47,9 @@ impl Bucket {
     ) -> io::Result<T> {
         let path = self.path.clone();
         self.launch
-            .blocking(move |launch| {
-                inside::directory(&launch.files, &path)?.as_ref().map_or_else(|| Ok(T::default()), work)
+            .blocking(move |launch| match inside::directory(&launch.files, &path)? {
+                Some(directory) => work(&directory),
+                None => Ok(T::default()),
             })
             .await
     }
@@ -70,7 +72,8 @@ impl Bucket {
     }
 
     async fn get_many(&self, keys: Vec<String>) -> io::Result<Vec<Entry>> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for key in keys {
             let value = self.get(key.clone()).await?;
             bytes += value.as_ref().map_or(0, Vec::len);

@@ -87,8 +87,10 @@ impl v3::HostStoreWithStore<Guest> for HasSelf<Guest> {
         host: &Host,
         store: Resource<Bucket>,
     ) -> Result<(StreamReader<String>, FutureReader<Result<(), Error>>)> {
-        let mut keys = Vec::new();
-        let end = all_keys(&bucket(host, &store)?).await.map(|all| keys = all);
+        let (keys, end) = match all_keys(&bucket(host, &store)?).await {
+            Ok(keys) => (keys, Ok(())),
+            Err(error) => (Vec::new(), Err(error)),
+        };
         let end = std::future::ready(Result::<_>::Ok(end));
         host.with(|mut access| {
             Ok((StreamReader::new(&mut access, keys)?, FutureReader::new(&mut access, end)?))

@@ -90,12 +90,14 @@ impl atomics::Host for Guest {
 
     async fn swap(&mut self, cas: Resource<Cas>, value: Vec<u8>) -> Result<Result<(), CasError>> {
         let cas = self.table().delete(cas)?;
-        let (bucket, key) = (cas.bucket.clone(), cas.key.clone());
+        let bucket = cas.bucket.clone();
+        let key = cas.key.clone();
         Ok(match cas.swap(value).await {
             Ok(true) => Ok(()),
-            Ok(false) => Err(Cas::begin(self, bucket, key)
-                .await?
-                .map_or_else(CasError::StoreError, CasError::CasFailed)),
+            Ok(false) => match Cas::begin(self, bucket, key).await? {
+                Ok(retry) => Err(CasError::CasFailed(retry)),
+                Err(error) => Err(CasError::StoreError(error)),
+            },
             Err(error) => Err(CasError::StoreError(error.into())),
         })
     }

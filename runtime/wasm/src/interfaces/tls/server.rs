@@ -75,7 +75,9 @@ impl server::HostSession for Guest {
         plain: Vec<u8>,
     ) -> Result<Result<Progress, Failure>> {
         let tls = self.table().get_mut(&session)?;
-        let (result, outgoing) = (exchange(tls, &received, &plain), outgoing(tls));
+        let result = exchange(tls, &received, &plain);
+        // After a failure these bytes hold the alert for the peer.
+        let outgoing = outgoing(tls);
         Ok(match result {
             Ok((decrypted, closed)) => {
                 Ok(Progress { decrypted, outgoing, established: !tls.is_handshaking(), closed })
@@ -93,8 +95,10 @@ impl server::HostSession for Guest {
     async fn peer_common_name(&mut self, session: Resource<ServerConnection>) -> Result<Option<String>> {
         let tls = self.table().get(&session)?;
         // Only the end of the handshake proves that the client has the certificate's key.
-        let chain = tls.peer_certificates().filter(|_| !tls.is_handshaking());
-        Ok(chain.and_then(<[_]>::first).and_then(common_name))
+        if tls.is_handshaking() {
+            return Ok(None);
+        }
+        Ok(tls.peer_certificates().and_then(<[_]>::first).and_then(common_name))
     }
 
     async fn alpn(&mut self, session: Resource<ServerConnection>) -> Result<Option<String>> {
