@@ -40,7 +40,8 @@ pub(crate) fn parse(expression: &str) -> Result<SecondsSchedule, CronError> {
 
 /// Follows the schedule until the container is asked to stop.
 pub(crate) async fn run(callee: Arc<Callee>, schedule: SecondsSchedule) {
-    let (stop, mut due) = (&callee.component.container.stop, None);
+    let stop = &callee.component.container.stop;
+    let mut due = None;
     while !stop.is_cancelled() {
         let now = Timestamp::now();
         match step(&schedule, due.take(), now) {

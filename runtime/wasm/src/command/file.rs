@@ -56,6 +56,7 @@ fn read_module(file: &File) -> io::Result<Bytes> {
 pub(crate) fn read(preopens: &[Preopen], working_dir: &str, path: &str) -> io::Result<Option<Executable>> {
     let Some((directory, below)) = locate(preopens, working_dir, path) else { return Ok(None) };
     let mut options = OpenOptions::new();
+    // Opening a FIFO would otherwise block until it has a writer.
     options.read(true).custom_flags(libc::O_NONBLOCK);
     let file = match cap_primitives::fs::open(&directory.open()?, below.as_ref(), &options) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -106,12 +107,12 @@ fn interpreter(bytes: &[u8]) -> Option<Vec<String>> {
         Some((program, argument)) => (program, Some(argument.trim())),
         None => (line, None),
     };
-    if base_name(program) == "env" {
-        let words = argument?.split_whitespace().filter(|word| *word != "-S");
-        return Some(words.map(str::to_owned).collect()).filter(|words: &Vec<_>| !words.is_empty());
-    }
-    let words = std::iter::once(program).chain(argument).filter(|word| !word.is_empty());
-    Some(words.map(str::to_owned).collect()).filter(|words: &Vec<_>| !words.is_empty())
+    let words: Vec<String> = if base_name(program) == "env" {
+        argument?.split_whitespace().filter(|word| *word != "-S").map(str::to_owned).collect()
+    } else {
+        std::iter::once(program).chain(argument).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+    };
+    if words.is_empty() { None } else { Some(words) }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use sampan_cri::ContainerConfig;
 
 use crate::account::{CpuMetered, InstanceAccount};
 use crate::container::command_line::program_name;
-use crate::container::exit::classify;
+use crate::container::exit::{ABORTED, classify};
 use crate::container::{Container, Launch, Termination};
 use crate::guest::HostState;
 use crate::guest::instance::{InstanceContext, execute};
@@ -51,7 +51,7 @@ pub(crate) async fn call(
     let call = AssertUnwindSafe(call).catch_unwind();
     match CpuMetered::new(call, &container.account).await {
         Ok(result) => classify(result),
-        Err(_) => Termination::Trap(134, "the host panicked while it ran this guest".to_owned()),
+        Err(_) => Termination::Trap(ABORTED, "the host panicked while it ran this guest".to_owned()),
     }
 }
 

@@ -56,11 +56,12 @@ impl AllowedHost {
             (_, None) => port.parse().ok().map(|port| port..=port)?,
         };
         let is_scheme = !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphabetic());
-        (scheme == "*" || is_scheme).then(|| Self {
-            scheme: is_scheme.then(|| scheme.to_ascii_lowercase()),
-            host,
-            ports,
-        })
+        let scheme = match scheme {
+            "*" => None,
+            _ if is_scheme => Some(scheme.to_ascii_lowercase()),
+            _ => return None,
+        };
+        Some(Self { scheme, host, ports })
     }
 
     fn allows_scheme(&self, scheme: &str) -> bool {
@@ -98,7 +99,10 @@ impl HostPattern {
             return Some(Self::Addresses(range.trunc()));
         }
         let subdomains = host.strip_prefix("*.");
-        let name = Some(subdomains.unwrap_or(host)).filter(|name| !name.contains(['*', '{']))?;
+        let name = subdomains.unwrap_or(host);
+        if name.contains(['*', '{']) {
+            return None;
+        }
         match (Host::parse(name).ok()?, subdomains) {
             (Host::Domain(name), Some(_)) => Some(Self::Subdomains(format!(".{name}"))),
             (Host::Domain(name), None) => Some(Self::Name(name)),

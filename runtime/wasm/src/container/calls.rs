@@ -20,7 +20,7 @@ pub(crate) struct Depth(u8);
 impl Depth {
     /// The depth of a further call; `None` if that is one too many.
     pub(crate) fn deeper(self) -> Option<Self> {
-        (self.0 < MAX_DEPTH).then(|| Self(self.0 + 1))
+        if self.0 < MAX_DEPTH { Some(Self(self.0 + 1)) } else { None }
     }
 }
 
@@ -66,12 +66,12 @@ pub(crate) fn destination(grants: &Grants, uri: &Uri) -> Destination {
     if matches!(host.as_str(), "" | "self" | "self.alt") {
         return grants.check_own().map_or(Destination::Denied, |()| Destination::Inside(Callee::Application));
     }
-    match (
-        grants.check_host(uri.scheme_str().unwrap_or("https"), &host, uri.port_u16()),
-        host.strip_suffix(INTERNAL_DOMAIN),
-    ) {
-        (Err(_), _) => Destination::Denied,
-        (Ok(()), Some(id)) => Destination::Inside(Callee::Component(id.to_owned())),
-        (Ok(()), None) => Destination::Outside,
+    let scheme = uri.scheme_str().unwrap_or("https");
+    if grants.check_host(scheme, &host, uri.port_u16()).is_err() {
+        return Destination::Denied;
+    }
+    match host.strip_suffix(INTERNAL_DOMAIN) {
+        Some(id) => Destination::Inside(Callee::Component(id.to_owned())),
+        None => Destination::Outside,
     }
 }

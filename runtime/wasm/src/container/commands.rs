@@ -27,8 +27,9 @@ pub(crate) struct Commands {
 impl Commands {
     /// Adds a command. Returns its number and the receiver of the signal that ends it; it is listed until that is dropped.
     pub(crate) fn add(&self, line: String) -> (u32, oneshot::Receiver<u8>) {
-        let number =
-            (self.started.fetch_add(1, Relaxed) % (u32::MAX / 2 / NUMBER_STRIDE) + 1) * NUMBER_STRIDE;
+        // The numbers wrap around before they leave the range of an `i32`, the type of a process ID.
+        let index = self.started.fetch_add(1, Relaxed) % (u32::MAX / 2 / NUMBER_STRIDE);
+        let number = (index + 1) * NUMBER_STRIDE;
         let (signal, signalled) = oneshot::channel();
         let mut all = self.all.lock();
         all.retain(|command| !command.signal.is_closed());

@@ -34,7 +34,8 @@ impl<'a> Sources<'a> {
     }
 
     fn plain(&self, key: &str) -> io::Result<Option<String>> {
-        if let Some(directory) = self.directory.as_ref().filter(|_| is_file_name(key))
+        if is_file_name(key)
+            && let Some(directory) = &self.directory
             && let Some(bytes) = inside::read(directory, key, MAX_BYTES)?
         {
             let binary =
@@ -56,7 +57,8 @@ impl<'a> Sources<'a> {
             Ok(of_spin.map_or_else(|| name.clone(), str::to_ascii_lowercase))
         });
         let files = self.directory.as_ref().map(inside::names).transpose()?;
-        let (mut all, mut bytes) = (BTreeMap::new(), 0);
+        let mut all = BTreeMap::new();
+        let mut bytes = 0;
         for key in variables.chain(files.into_iter().flatten()) {
             let key = key?;
             match self.get(&key) {

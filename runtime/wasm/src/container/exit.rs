@@ -8,6 +8,10 @@ use wasmtime_wasi::I32Exit;
 
 use crate::account::OutOfMemory;
 
+/// The exit code of a guest that trapped: 128 + SIGABRT, as for a process that aborts.
+pub(crate) const ABORTED: i32 = 134;
+/// The exit code of a guest whose stack overflowed: 128 + SIGSEGV.
+const SEGFAULTED: i32 = 139;
 /// The exit code of a container that was killed or ran out of memory.
 pub(crate) const KILLED: i32 = 137;
 /// The exit code of a container that ended because of the stop request.
@@ -47,8 +51,8 @@ pub(crate) fn classify(result: Result<(), wasmtime::Error>) -> Termination {
         );
     }
     let code = match error.downcast_ref::<Trap>() {
-        Some(Trap::StackOverflow) => 139,
-        _ => 134,
+        Some(Trap::StackOverflow) => SEGFAULTED,
+        _ => ABORTED,
     };
     Termination::Trap(code, format!("{error:?}"))
 }

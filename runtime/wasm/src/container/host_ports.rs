@@ -63,9 +63,12 @@ fn on_node(port: &ContainerPort, node: &[IpAddr]) -> Vec<SocketAddr> {
 
 /// The container's port behind an address of its pod, or of the node.
 pub(crate) fn container_port(ports: &[ContainerPort], net: &PodNet, at: SocketAddr) -> u16 {
+    if net.addresses().contains(&at.ip()) {
+        return at.port();
+    }
     let leads_there =
         |port: &&ContainerPort| port.protocol == "TCP" && on_node(port, &[at.ip()]).contains(&at);
-    let host_port = ports.iter().find(leads_there).filter(|_| !net.addresses().contains(&at.ip()));
+    let host_port = ports.iter().find(leads_there);
     host_port.map_or(at.port(), |port| port.container_port)
 }
 
@@ -79,7 +82,10 @@ pub(crate) fn of_command(
     net: &PodNet,
     node: &[IpAddr],
 ) -> Vec<(SocketAddr, SocketAddr)> {
-    let Some(pod) = net.address().filter(|_| !net.is_host_network()) else { return vec![] };
+    if net.is_host_network() {
+        return vec![];
+    }
+    let Some(pod) = net.address() else { return vec![] };
     let forward = |port: &ContainerPort| {
         let target = SocketAddr::new(pod, port.container_port);
         on_node(port, node).into_iter().map(move |from| (from, target))
@@ -101,13 +107,19 @@ pub(crate) fn forward(
     pairs: &[(SocketAddr, SocketAddr)],
     container: &Arc<Container>,
 ) -> io::Result<Forwards> {
-    let bound = pairs.iter().map(|(from, to)| Ok((bind(*from)?, *from, *to)));
+    // All addresses are bound before the first task starts, so that an error leaves no port open.
+    let mut bound = Vec::new();
+    for &(from, target) in pairs {
+        bound.push((bind(from)?, from, target));
+    }
     let forwards = Forwards { stop: CancellationToken::new(), tasks: TaskTracker::new() };
-    for (listener, from, target) in bound.collect::<io::Result<Vec<_>>>()? {
-        let (stop, tasks, container) = (forwards.stop.clone(), forwards.tasks.clone(), container.clone());
+    for (listener, from, target) in bound {
+        let stop = forwards.stop.clone();
+        let tasks = forwards.tasks.clone();
+        let container = container.clone();
         let port = container_port(&container.config.ports, &container.net, from);
         forwards.tasks.spawn(async move {
-            stop.run_until_cancelled(accept(listener, (target, port), &container, &stop, &tasks)).await;
+            stop.run_until_cancelled(accept(listener, target, port, &container, &stop, &tasks)).await;
         });
     }
     Ok(forwards)
@@ -124,7 +136,8 @@ impl Forwards {
 
 async fn accept(
     listener: TcpListener,
-    (target, port): (SocketAddr, u16),
+    target: SocketAddr,
+    port: u16,
     container: &Container,
     stop: &CancellationToken,
     tasks: &TaskTracker,
@@ -138,7 +151,9 @@ async fn accept(
                 // At the container's cap, the connection is closed.
                 let Ok(sockets) = container.account.take_descriptors(2) else { continue };
                 let Some(memory) = allowance.connections().take(IDLE_CONNECTION) else { continue };
-                let (stop, net, allowance) = (stop.clone(), container.net.clone(), allowance.clone());
+                let stop = stop.clone();
+                let net = container.net.clone();
+                let allowance = allowance.clone();
                 tasks.spawn(async move {
                     let _leases = (sockets, memory);
                     tokio::select! {

@@ -49,7 +49,8 @@ impl Launch {
         config: &ContainerConfig,
         image: &ImageConfig,
         hostname: &str,
-        (files, volumes): (MaterialisedFiles, Arc<[Arc<Volume>]>),
+        files: MaterialisedFiles,
+        volumes: Arc<[Arc<Volume>]>,
         threads: FileThreads,
     ) -> Self {
         let image = defaults(image);

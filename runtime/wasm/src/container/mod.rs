@@ -1,5 +1,5 @@
-//! One container: its configuration, account, files, log and state. It knows nothing of wasmtime's stores, nor of the way
-//! in which its program is run.
+//! One container: its configuration, account, files, log and state. It owns no wasmtime store, and does not know how its
+//! program is run.
 
 mod allowed_hosts;
 pub(crate) mod calls;
@@ -255,9 +255,12 @@ impl Container {
 
     async fn prepare(&self, image: &ImageConfig, own: PathBuf) -> io::Result<Arc<Launch>> {
         let working_dir = command_line::working_directory(&self.config, defaults(image));
-        let (plan, name_files, archive) = (self.plan.clone(), self.name_files.clone(), image.files.clone());
-        let (volumes, threads, materialising) =
-            (self.volumes.clone(), self.threads.clone(), self.materialising.clone());
+        let plan = self.plan.clone();
+        let name_files = self.name_files.clone();
+        let archive = image.files.clone();
+        let volumes = self.volumes.clone();
+        let threads = self.threads.clone();
+        let materialising = self.materialising.clone();
         let writer: Arc<dyn Writer> = self.account.clone();
         let files = self.threads.run(move || {
             let _alone = materialising.lock();
@@ -265,8 +268,9 @@ impl Container {
             name_files.write(&plan, &files, &own)?;
             volumes.mount(&files, &own, &threads, &writer).map(|volumes| (files, volumes))
         });
-        let (files, threads) = (Owner::NODE.poll(files).await?, self.threads.clone());
-        let mut launch = Launch::new(&self.config, image, self.net.hostname(), files, threads);
+        let (files, volumes) = Owner::NODE.poll(files).await?;
+        let threads = self.threads.clone();
+        let mut launch = Launch::new(&self.config, image, self.net.hostname(), files, volumes, threads);
         let Some(permissions) = image.permissions.clone() else { return Ok(Arc::new(launch)) };
         let log = self.log.clone();
         let granted = self.threads.run(move || {
@@ -339,7 +343,8 @@ impl Container {
         if has_copies {
             self.write_back(launches, records.clone(), record.id.clone()).await;
         }
-        let (records, account) = (records.clone(), self.account.clone());
+        let records = records.clone();
+        let account = self.account.clone();
         let saved = tokio::task::spawn_blocking(move || {
             if !has_copies {
                 records.remove_files(&record.id);
@@ -350,6 +355,7 @@ impl Container {
         if let Ok(Err(error)) = saved.await {
             tracing::warn!(%error, "failed to record a container's exit");
         }
+        // The state changes first, so that whoever waits for `ended` finds the exit in it.
         *self.state.lock() = ContainerState::Exited(exit);
         self.ended.cancel();
         self.sessions.end();
@@ -362,7 +368,9 @@ impl Container {
         let copied = progress.clone();
         let mut written = std::pin::pin!(self.threads.start(move || {
             // Each component has its own copy of a file; that of the first one is written last.
-            launches.iter().rev().for_each(|launch| fs::write_back(&launch.files, &copied));
+            for launch in launches.iter().rev() {
+                fs::write_back(&launch.files, &copied);
+            }
             records.remove_files(&id);
             Ok(())
         }));

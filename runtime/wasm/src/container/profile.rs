@@ -21,8 +21,10 @@ use crate::account::heap::Owner;
 pub(crate) const COMMAND: &str = "sampan-profile";
 /// The guests' time for each sample.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(1);
-/// The default and the longest duration of a recording, in seconds.
-const DURATION_SECONDS: (u64, u64) = (10, 600);
+/// The default duration of a recording.
+const DEFAULT_SECONDS: u64 = 10;
+/// The longest duration of a recording.
+const MAX_SECONDS: u64 = 600;
 /// How many times as often guests yield during a recording.
 const YIELD_FACTOR: u64 = 32;
 /// The most bytes of distinct stacks; later ones are counted together.
@@ -31,7 +33,7 @@ const MAX_BYTES: usize = 2 << 20;
 /// Why [`COMMAND`] has no profile to print.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProfileError {
-    #[error("usage: {COMMAND} [SECONDS], from 1 to {}", DURATION_SECONDS.1)]
+    #[error("usage: {COMMAND} [SECONDS], from 1 to {MAX_SECONDS}")]
     Usage,
     #[error("a profile of this container is being recorded already")]
     AlreadyRecording,
@@ -71,8 +73,8 @@ impl Drop for RecordingGuard<'_> {
 /// See [`ProfileError`].
 pub(crate) async fn record(container: &Container, arguments: &[String]) -> Result<String, ProfileError> {
     let seconds = match arguments {
-        [] => Some(DURATION_SECONDS.0),
-        [seconds] => seconds.parse().ok().filter(|seconds| (1..=DURATION_SECONDS.1).contains(seconds)),
+        [] => Some(DEFAULT_SECONDS),
+        [seconds] => seconds.parse().ok().filter(|seconds| (1..=MAX_SECONDS).contains(seconds)),
         _ => None,
     };
     let seconds = seconds.ok_or(ProfileError::Usage)?;
@@ -135,12 +137,13 @@ impl Sampler {
     #[cold]
     fn sample<T>(&mut self, store: &mut StoreContextMut<'_, T>, hook: CallHook, is_recording: bool) {
         if hook.exiting_host() {
-            if std::mem::replace(&mut self.is_sampling, is_recording) != is_recording {
+            if self.is_sampling != is_recording {
+                self.is_sampling = is_recording;
                 let factor = if is_recording { YIELD_FACTOR } else { 1 };
                 // This only fails in an engine without fuel.
                 let _ = store.fuel_async_yield_interval(Some(FUEL_YIELD_INTERVAL / factor));
             }
-            self.since = is_recording.then(Instant::now);
+            self.since = if is_recording { Some(Instant::now()) } else { None };
             return;
         }
         let Some(ran) = self.since.take().map(|since| since.elapsed()) else { return };

@@ -40,6 +40,7 @@ impl Requests {
 
     /// Whether the requests that are in progress now end soon; later ones do not count.
     pub(crate) async fn are_short(&self) -> bool {
+        // Later requests clone a new guard, so the reference count of this one only falls.
         let earlier = std::mem::take(&mut *self.current.lock());
         let ended = async {
             while Arc::strong_count(&earlier.0) > 1 {
@@ -57,7 +58,8 @@ mod tests {
     #[tokio::test]
     async fn only_requests_that_were_in_progress_and_last_are_long() {
         let requests = Requests::default();
-        let (first, mut later) = (requests.begin(), None);
+        let first = requests.begin();
+        let mut later = None;
         let (short, ()) = tokio::join!(biased; requests.are_short(), async {
             later = Some(requests.begin());
             drop(first);

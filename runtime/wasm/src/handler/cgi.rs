@@ -88,7 +88,9 @@ pub(crate) fn environment(
 /// # Errors
 /// What is wrong with the output.
 pub(crate) fn parse_response(output: &Bytes) -> Result<(StatusCode, HeaderMap, Bytes), ResponseError> {
-    let (mut status, mut headers, mut offset) = (None, HeaderMap::new(), 0);
+    let mut status = None;
+    let mut headers = HeaderMap::new();
+    let mut offset = 0;
     let mut lines = output.split_inclusive(|byte| *byte == b'\n');
     loop {
         let line = lines.next().ok_or(ResponseError::UnterminatedHeaders)?;
@@ -99,7 +101,8 @@ pub(crate) fn parse_response(output: &Bytes) -> Result<(StatusCode, HeaderMap, B
         }
         let invalid = || ResponseError::InvalidHeader(line.chars().take(100).collect());
         let (name, value) = line.split_once(':').ok_or_else(invalid)?;
-        let (name, value) = (HeaderName::try_from(name.trim()).map_err(|_| invalid())?, value.trim());
+        let name = HeaderName::try_from(name.trim()).map_err(|_| invalid())?;
+        let value = value.trim();
         if name == "status" {
             status = Some(value.split(' ').next().and_then(|code| code.parse().ok()).ok_or_else(invalid)?);
         } else if name != CONTENT_LENGTH && name != TRANSFER_ENCODING {
@@ -107,9 +110,13 @@ pub(crate) fn parse_response(output: &Bytes) -> Result<(StatusCode, HeaderMap, B
             headers.try_append(name, value).map_err(|_| ResponseError::TooManyHeaders)?;
         }
     }
-    let redirect = headers.contains_key(LOCATION).then_some(StatusCode::FOUND);
-    let status = status.or(redirect).or(headers.contains_key(CONTENT_TYPE).then_some(StatusCode::OK));
-    Ok((status.ok_or(ResponseError::NoStatus)?, headers, output.slice(offset..)))
+    let status = match status {
+        Some(status) => status,
+        None if headers.contains_key(LOCATION) => StatusCode::FOUND,
+        None if headers.contains_key(CONTENT_TYPE) => StatusCode::OK,
+        None => return Err(ResponseError::NoStatus),
+    };
+    Ok((status, headers, output.slice(offset..)))
 }
 
 #[cfg(test)]

@@ -29,8 +29,12 @@ pub struct HandlerCall {
 impl HandlerCall {
     /// `None` if the container is ending.
     pub(crate) fn new(handler: Arc<Handler>, threads: &Handle) -> Option<Self> {
+        // The token is taken before the check, so that a container that stops in between waits for this request.
         let open = handler.connections.token();
-        (!handler.container.is_ending()).then(|| Self { handler, threads: threads.clone(), _open: open })
+        if handler.container.is_ending() {
+            return None;
+        }
+        Some(Self { handler, threads: threads.clone(), _open: open })
     }
 
     /// Passes the request to the guest, on the handlers' threads.

@@ -38,13 +38,13 @@ pub(super) struct Exchange {
 impl Exchange {
     /// When the instance must end, if the client has left.
     pub(super) fn end(&self) -> Option<Instant> {
-        self.left
-            .get()
-            .map(|left| if self.has_instance.load(Relaxed) { *left + DISCONNECT_GRACE } else { *left })
+        let left = *self.left.get()?;
+        if self.has_instance.load(Relaxed) { Some(left + DISCONNECT_GRACE) } else { Some(left) }
     }
 
     /// The same; wakes the task when the client leaves.
     pub(super) fn poll_end(&self, cx: &Context<'_>) -> Option<Instant> {
+        // The waker is registered before the check, so that no wake-up is lost in between.
         self.instance.register(cx.waker());
         self.end()
     }
@@ -124,10 +124,8 @@ impl Body for TrackedBody {
 
 impl Drop for TrackedBody {
     fn drop(&mut self) {
-        self.client
-            .exchange
-            .is_complete
-            .store(self.remaining == Some(0) || self.body.is_end_stream(), Relaxed);
+        let is_complete = self.remaining == Some(0) || self.body.is_end_stream();
+        self.client.exchange.is_complete.store(is_complete, Relaxed);
     }
 }
 
@@ -142,7 +140,7 @@ mod tests {
     async fn only_a_client_that_drops_an_unfinished_response_has_left() {
         for (status, length, is_head, has_left) in [
             (200, None, false, true),
-            (200, Some(5), false, true),
+            (200, Some(5_u64), false, true),
             (200, Some(4), false, false),
             (200, None, true, false),
             (204, None, false, false),
@@ -150,7 +148,9 @@ mod tests {
             let frames = futures::stream::iter([Ok(Frame::data(Bytes::from("four")))]);
             let body = StreamBody::new(frames.chain(futures::stream::pending())).boxed_unsync();
             let mut response = Response::builder().status(status).body(body).unwrap();
-            response.headers_mut().extend(length.map(|length: u64| (CONTENT_LENGTH, length.into())));
+            if let Some(length) = length {
+                response.headers_mut().insert(CONTENT_LENGTH, http::HeaderValue::from(length));
+            }
             let client = Client::new(InFlightGuard::default());
             let exchange = client.exchange.clone();
             client.receive(response, is_head).frame().await.unwrap().unwrap();

@@ -42,12 +42,15 @@ impl Pattern {
         let text = text.strip_suffix("/...").map_or_else(|| text.to_owned(), |prefix| format!("{prefix}/*"));
         let mut tokens = Vec::new();
         for segment in text.split('/').filter(|segment| !segment.is_empty()) {
-            tokens.extend((!tokens.is_empty()).then_some(Token::Slash));
+            if !tokens.is_empty() {
+                tokens.push(Token::Slash);
+            }
             for (index, section) in segment.split('.').enumerate() {
-                match tokens.last_mut() {
-                    _ if index == 0 => {}
-                    Some(Token::Literal(literal)) => literal.push('.'),
-                    _ => tokens.push(Token::Dot),
+                if index > 0 {
+                    match tokens.last_mut() {
+                        Some(Token::Literal(literal)) => literal.push('.'),
+                        _ => tokens.push(Token::Dot),
+                    }
                 }
                 tokens.push(match (section, section.strip_prefix(':')) {
                     ("", _) => continue,
@@ -67,7 +70,8 @@ impl Pattern {
 
     /// `None` if the path does not match.
     pub(super) fn captures<'a>(&'a self, path: &'a str) -> Option<Captures<'a>> {
-        let (mut rest, mut captures) = (path.trim_matches('/'), Captures::default());
+        let mut rest = path.trim_matches('/');
+        let mut captures = Captures::default();
         for (index, token) in self.0.iter().enumerate() {
             let next = self.0.get(index + 1);
             rest = match token {
@@ -88,7 +92,7 @@ impl Pattern {
                 }
             };
         }
-        rest.is_empty().then_some(captures)
+        if rest.is_empty() { Some(captures) } else { None }
     }
 
     /// Whether this pattern is tried before another. The first tokens of different ranks decide; else the one with more

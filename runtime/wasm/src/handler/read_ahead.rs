@@ -88,7 +88,8 @@ mod tests {
             let mut pieces = (0..writes).map(|number| Ok(Frame::data(Bytes::from(vec![number; size]))));
             let mut write =
                 move || pieces.next().map(|piece| sender.unbounded_send(piece).unwrap()).is_none();
-            let (mut body, mut count) = (StreamBody::new(receiver).boxed_unsync(), 0);
+            let mut body = StreamBody::new(receiver).boxed_unsync();
+            let mut count = 0;
             write();
             let has_ended = read_ahead(&mut body, Instant::now() + time, || {
                 count += 1;

@@ -108,14 +108,15 @@ impl Router {
 
     /// Wakes the idle instances, because the container ends.
     pub(super) fn wake_idle(&self) {
-        let wake = |pool: &Pool| pool.queue.lock().drain_idle().into_iter().for_each(std::task::Waker::wake);
         match &self.0 {
-            RouterKind::Sole(pool) => wake(pool),
-            RouterKind::Application(routed) => routed.components.iter().for_each(|(_, target)| {
-                if let Target::Handler(pool) = target {
-                    wake(pool);
+            RouterKind::Sole(pool) => pool.wake_idle(),
+            RouterKind::Application(routed) => {
+                for (_, target) in &routed.components {
+                    if let Target::Handler(pool) = target {
+                        pool.wake_idle();
+                    }
                 }
-            }),
+            }
         }
     }
 }
@@ -144,10 +145,13 @@ impl ApplicationRouter {
         pools: &[Arc<Pool>],
         timeout: Duration,
     ) -> Result<Self, HandlerError> {
-        let (mut routes, mut components) = (Routes::new(&application.base), Vec::new());
+        let mut routes = Routes::new(&application.base);
+        let mut components = Vec::new();
         for route in &application.routes {
             let (id, target) = Target::new(&route.target, application, pools)?;
-            components.extend(id.map(|id| (id.clone(), target.clone())));
+            if let Some(id) = id {
+                components.push((id.clone(), target.clone()));
+            }
             if let Some(pattern) = &route.pattern {
                 routes
                     .insert(pattern, target)
@@ -175,7 +179,7 @@ impl ApplicationRouter {
     ) -> Response<WasiBody> {
         // Components trust such a host name as the sign of a call from within.
         let named = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-        if named.into_iter().chain(request.uri().host()).any(is_internal_host) {
+        if named.is_some_and(is_internal_host) || request.uri().host().is_some_and(is_internal_host) {
             return plain(
                 StatusCode::BAD_REQUEST,
                 "the host name is reserved for calls between components\n",
@@ -228,13 +232,15 @@ impl Target {
                 let header = |(name, value): (&String, &String)| {
                     Some((HeaderName::try_from(name).ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
                 };
-                let head = StatusCode::from_u16(*status).ok().zip(headers.iter().map(header).collect());
-                let (status, headers) = head.ok_or(HandlerError::InvalidStaticResponse)?;
+                let status =
+                    StatusCode::from_u16(*status).map_err(|_| HandlerError::InvalidStaticResponse)?;
+                let headers: Option<HeaderMap> = headers.iter().map(header).collect();
+                let headers = headers.ok_or(HandlerError::InvalidStaticResponse)?;
                 return Ok((None, Self::Static(Arc::new((status, headers, body.clone().into())))));
             }
         };
-        let (id, pool) =
-            application.components.get(index).zip(pools.get(index)).ok_or(HandlerError::UnknownComponent)?;
+        let id = application.components.get(index).ok_or(HandlerError::UnknownComponent)?;
+        let pool = pools.get(index).ok_or(HandlerError::UnknownComponent)?;
         let program = &pool.component.program;
         match (&program.run, argv, program.mismatch.foreign_handler()) {
             (RunMode::Handler(_), None, _) => Ok((Some(id), Self::Handler(pool.clone()))),
@@ -262,8 +268,9 @@ impl Target {
             }
             Self::Wagi(wagi) => wagi.call(request, matched, client).await.unwrap_or_else(|why| failure(&why)),
             Self::Static(fixed) => {
-                let mut response = full(fixed.0, fixed.2.clone());
-                *response.headers_mut() = fixed.1.clone();
+                let (status, headers, body) = &**fixed;
+                let mut response = full(*status, body.clone());
+                *response.headers_mut() = headers.clone();
                 response
             }
         }
@@ -276,9 +283,10 @@ async fn call(pool: &Arc<Pool>, mut request: Request<WasiBody>) -> Response<Wasi
         let mut uri = std::mem::take(request.uri_mut()).into_parts();
         uri.scheme = Some(http::uri::Scheme::HTTP);
         uri.authority = request.headers().get(HOST).and_then(|host| host.to_str().ok()?.parse().ok());
-        match uri.authority.is_some().then(|| Uri::from_parts(uri).ok()).flatten() {
-            Some(uri) => *request.uri_mut() = uri,
-            None => return plain(StatusCode::BAD_REQUEST, "bad Host header or path\n"),
+        match Uri::from_parts(uri) {
+            Ok(uri) => *request.uri_mut() = uri,
+            // A URI with a scheme needs an authority, so a missing Host header ends here too.
+            Err(_) => return plain(StatusCode::BAD_REQUEST, "bad Host header or path\n"),
         }
     }
     pool.call(request).await.unwrap_or_else(|why| failure(&why))

@@ -93,8 +93,8 @@ impl RouteMatch {
         headers: &HeaderMap,
         client: SocketAddr,
     ) -> Vec<(String, String)> {
-        let (scheme, path) =
-            (uri.scheme_str().unwrap_or("http"), uri.path_and_query().map_or("/", |path| path.as_str()));
+        let scheme = uri.scheme_str().unwrap_or("http");
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let fixed = [
             ("path-info", self.rest.clone()),
             ("full-url", format!("{scheme}://{}{path}", authority(uri, headers))),
@@ -117,14 +117,14 @@ impl RouteMatch {
         let headers = request.headers_mut();
         let forged: Vec<_> =
             headers.keys().filter(|name| name.as_str().starts_with(NAMED_PREFIX)).cloned().collect();
-        forged.into_iter().for_each(|name| drop(headers.remove(name)));
+        for name in forged {
+            headers.remove(name);
+        }
         for (name, value) in facts {
-            if let (Ok(name), Ok(value)) =
-                (HeaderName::try_from(format!("spin-{name}")), HeaderValue::from_bytes(value.as_bytes()))
-            {
-                // A full map of headers is refused by the guest's interface anyway.
-                let _ = headers.try_insert(name, value);
-            }
+            let Ok(name) = HeaderName::try_from(format!("spin-{name}")) else { continue };
+            let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) else { continue };
+            // A full map of headers is refused by the guest's interface anyway.
+            let _ = headers.try_insert(name, value);
         }
     }
 }
@@ -141,7 +141,9 @@ mod tests {
 
     fn table(base: &str, patterns: &[&'static str]) -> Routes<&'static str> {
         let mut routes = Routes::new(base);
-        patterns.iter().for_each(|pattern| routes.insert(pattern, *pattern).unwrap());
+        for pattern in patterns {
+            routes.insert(pattern, *pattern).unwrap();
+        }
         routes
     }
 

@@ -57,7 +57,8 @@ async fn when_woken(event: impl Future<Output = ()>) {
 /// # Errors
 /// When an address is not available; the error names it.
 pub(crate) fn listen(addresses: &[SocketAddr], container: &Container) -> io::Result<Listeners> {
-    let (owner, net) = (Owner::default(), &container.net);
+    let owner = Owner::default();
+    let net = &container.net;
     let listen = |address: &SocketAddr| {
         let socket = ports::bind(Transport::Tcp, *address, &owner, |address| net.listen(address))?;
         Ok((socket, container_port(&container.config.ports, net, *address)))
@@ -88,7 +89,9 @@ impl Listeners {
             let Ok(listener) = listener.into_std() else { continue };
             while let Ok((stream, remote)) = listener.accept() {
                 let remote = ports::client_address(Transport::Tcp, &listener, remote);
-                waiting.extend(adopt(stream).ok().map(|stream| (stream, remote, port)));
+                if let Ok(stream) = adopt(stream) {
+                    waiting.push((stream, remote, port));
+                }
             }
         }
         waiting
@@ -113,10 +116,10 @@ impl Default for Activity {
 }
 
 impl Activity {
-    fn begin(&self, old: bool) {
+    fn begin(&self, version: Version) {
         let mut passed = self.0.lock();
         passed.in_progress += 1;
-        passed.names_unserved = !old;
+        passed.names_unserved = version >= Version::HTTP_2;
     }
 
     fn end(&self) {
@@ -153,7 +156,7 @@ impl Handler {
                 accepted = listeners.accept() => match accepted {
                     Ok((stream, remote, port)) => {
                         let admitted = self.admit_or_wait(&mut last_admitted).await;
-                        self.connection(stream, (remote, port), admitted);
+                        self.connection(stream, remote, port, admitted);
                     }
                     Err(error) => {
                         // Usually the process has no free descriptors; connections that close will free some.
@@ -163,8 +166,9 @@ impl Handler {
                 },
             }
         };
+        // The kernel would reset the connections in the backlog, whose clients may have sent a request already.
         for (stream, remote, port) in listeners.close() {
-            self.connection(stream, (remote, port), self.admit());
+            self.connection(stream, remote, port, self.admit());
         }
         let ended = match early {
             Some(ended) => ended,
@@ -200,7 +204,7 @@ impl Handler {
             return Err(stream);
         }
         match adopt(stream) {
-            Ok(stream) => self.connection(stream, (remote, port), self.admit()),
+            Ok(stream) => self.connection(stream, remote, port, self.admit()),
             Err(error) => tracing::warn!(%error, "a connection could not be passed to its container"),
         }
         Ok(())
@@ -209,17 +213,22 @@ impl Handler {
     fn connection(
         self: &Arc<Self>,
         stream: TcpStream,
-        (remote, port): (SocketAddr, u16),
+        remote: SocketAddr,
+        port: u16,
         admitted: Option<Connection>,
     ) {
         if !self.container.net.admits(remote, port) {
             return;
         }
         let Some(admitted) = admitted.map(Arc::new) else {
-            return stream.into_std().into_iter().for_each(|stream| self.refuse(stream));
+            if let Ok(stream) = stream.into_std() {
+                self.refuse(stream);
+            }
+            return;
         };
         let _ = stream.set_nodelay(true);
-        let (handler, account) = (self.clone(), self.container.account.count_connection());
+        let handler = self.clone();
+        let account = self.container.account.count_connection();
         self.connections.spawn(async move {
             let cut_off = pin!(when_woken(async {
                 tokio::select! {
@@ -243,13 +252,15 @@ impl Handler {
         let shared = Arc::new((self.clone(), Activity::default()));
         let of_service = shared.clone();
         let service: Service = Box::new(move |request| {
-            let (shared, in_flight) = (of_service.clone(), admitted.begin());
+            let shared = of_service.clone();
+            let in_flight = admitted.begin();
             let request = request.map(|body| body.map_err(wasmtime_wasi_http::Error::from).boxed_unsync());
             Box::pin(async move {
-                let ((handler, activity), old) = (&*shared, request.version() < Version::HTTP_2);
-                activity.begin(old);
+                let (handler, activity) = &*shared;
+                let version = request.version();
+                activity.begin(version);
                 let mut response = handler.respond(request, Some(remote)).await;
-                if old && handler.container.stop.is_cancelled() {
+                if version < Version::HTTP_2 && handler.container.stop.is_cancelled() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 activity.end();
@@ -293,6 +304,7 @@ impl Handler {
             self.container.requests.add();
         }
         let traffic = &self.container.traffic;
-        traffic.sent.response(self.router.respond(traffic.received.request(request), client).await)
+        let response = self.router.respond(traffic.received.request(request), client).await;
+        traffic.sent.response(response)
     }
 }

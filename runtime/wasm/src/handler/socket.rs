@@ -36,7 +36,9 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        if let Some(stream) = self.stream.take().filter(|_| self.shut && self.stop.is_cancelled())
+        if self.shut
+            && self.stop.is_cancelled()
+            && let Some(stream) = self.stream.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             runtime.spawn(tokio::time::timeout(LINGER, drain_input(stream)));

@@ -100,7 +100,8 @@ impl Response {
         let keeps_length = matches!(method, Method::Head) && body.is_empty();
         let mut response = full(status, body.into());
         for (name, value) in self.headers.unwrap_or_default() {
-            let (name, value) = (HeaderName::try_from(name)?, HeaderValue::from_bytes(value.as_bytes())?);
+            let name = HeaderName::try_from(name)?;
+            let value = HeaderValue::from_bytes(value.as_bytes())?;
             if ![CONNECTION, TRANSFER_ENCODING, UPGRADE].contains(&name)
                 && (keeps_length || name != CONTENT_LENGTH)
             {

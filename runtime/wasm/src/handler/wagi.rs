@@ -38,12 +38,13 @@ impl Wagi {
         matched: &RouteMatch,
         client: SocketAddr,
     ) -> Result<Response<WasiBody>, Failure> {
-        let (pool, has_instance) = (&self.pool, AtomicBool::new(false));
+        let pool = &self.pool;
+        let has_instance = AtomicBool::new(false);
         let limit = bodies::limit(&pool.container);
         let (head, body) = request.into_parts();
         let exchange = async {
             let Some((body, _room)) = pool.bodies.read(body, limit).await else { return Ok(None) };
-            let run = self.run(&head, (matched, client), (body, limit), &has_instance);
+            let run = self.run(&head, matched, client, body, limit, &has_instance);
             CpuMetered::new(run, &pool.container.account).await.map(Some)
         };
         let output = match tokio::time::timeout(pool.settings.request_timeout, exchange).await {
@@ -69,8 +70,10 @@ impl Wagi {
     async fn run(
         &self,
         head: &Parts,
-        (matched, client): (&RouteMatch, SocketAddr),
-        (body, limit): (Bytes, usize),
+        matched: &RouteMatch,
+        client: SocketAddr,
+        body: Bytes,
+        limit: usize,
         has_instance: &AtomicBool,
     ) -> wasmtime::Result<Bytes> {
         let component = &self.pool.component;
@@ -82,7 +85,8 @@ impl Wagi {
             cgi::environment(head, matched, client, body.len()),
         );
         launch.grants.clone_from(&own.grants);
-        let (launch, output) = (Arc::new(launch), MemoryOutputPipe::new(limit));
+        let launch = Arc::new(launch);
+        let output = MemoryOutputPipe::new(limit);
         let mut start = component.start(&launch, account);
         start.wasi.stdin(MemoryInputPipe::new(body)).stdout(output.clone());
         let RunMode::Command(pre) = &component.program.fastest().run else {
@@ -90,10 +94,10 @@ impl Wagi {
         };
         let ended = instance::execute(pre, start).await;
         let output = output.contents();
+        if output.len() >= limit {
+            wasmtime::bail!("the command's output is larger than {limit} bytes");
+        }
         match ended {
-            _ if output.len() >= limit => {
-                wasmtime::bail!("the command's output is larger than {limit} bytes")
-            }
             // A command that reports an error in its response often exits with a code.
             Err(error) if !error.is::<I32Exit>() || output.is_empty() => Err(error),
             _ => Ok(output),

@@ -7,7 +7,7 @@ use sampan_mqtt_delivery::inbox::FileId;
 
 const EXTENSION: &str = "message";
 
-/// The stored messages of a directory with their sizes, the oldest first.
+/// The stored messages of a directory with their sizes, the oldest first. It removes temporary files.
 pub(super) fn list(directory: &Path) -> io::Result<Vec<(FileId, u64)>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
@@ -22,8 +22,11 @@ pub(super) fn list(directory: &Path) -> io::Result<Vec<(FileId, u64)>> {
         match name.to_str().and_then(|name| name.rsplit_once('.')) {
             Some((number, EXTENSION)) => {
                 let size = entry.metadata()?.len();
-                found.extend(number.parse().ok().map(|number| (FileId(number), size)));
+                if let Ok(number) = number.parse() {
+                    found.push((FileId(number), size));
+                }
             }
+            // A crash has left this temporary file, and its message was not acknowledged.
             Some((_, "new")) => drop(std::fs::remove_file(entry.path())),
             _ => {}
         }

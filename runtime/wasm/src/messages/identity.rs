@@ -91,7 +91,8 @@ pub(super) enum Parting {
 impl Identity {
     /// `chosen`: the user's client ID.
     pub(super) fn new(client: &Client<'_>, chosen: Option<&str>, filters: &[String]) -> Self {
-        let (pod, is_shared) = (&client.pod, filters.iter().any(|filter| is_shared(filter)));
+        let pod = &client.pod;
+        let is_shared = filters.iter().any(|filter| is_shared(filter));
         let workload = match client.owner.map(|owner| owner.kind.as_str()) {
             Some("Deployment") => Workload::Deployment,
             Some("DaemonSet") => Workload::DaemonSet,
@@ -99,7 +100,7 @@ impl Identity {
             Some("ReplicaSet" | "ReplicationController") => Workload::Replicas,
             _ => Workload::Named,
         };
-        let owner = client.owner.filter(|_| workload != Workload::Named);
+        let owner = if workload == Workload::Named { None } else { client.owner };
         let (kind, name) = owner.map_or(("Pod", &pod.name), |owner| (owner.kind.as_str(), &owner.name));
         let (default, naming) = match workload {
             Workload::Named => (name.as_str(), Naming::Stable),
@@ -150,20 +151,24 @@ impl Identity {
 
     /// The seconds for which the session of a deleted pod is kept, if they are fewer than before.
     pub(super) fn final_expiry(&self) -> Option<u32> {
-        (self.workload == Workload::Job && self.is_per_pod()).then_some(ENDED_JOB_EXPIRY)
+        if self.workload == Workload::Job && self.is_per_pod() { Some(ENDED_JOB_EXPIRY) } else { None }
     }
 }
 
 /// The middle part of the client ID that version 0.4 gave a pod: it took two generated suffixes for a Deployment's.
 fn name_in_0_4<'a>(pod: &'a str, filters: &[String]) -> &'a str {
+    if filters.iter().any(|filter| is_shared(filter)) {
+        return pod;
+    }
     let deployment = without_suffix(pod, 5..=5).and_then(|owner| without_suffix(owner, 5..=10));
-    deployment.filter(|_| !filters.iter().any(|filter| is_shared(filter))).unwrap_or(pod)
+    deployment.unwrap_or(pod)
 }
 
 /// A name without its generated suffix, if it has one of such a length.
 fn without_suffix(name: &str, length: std::ops::RangeInclusive<usize>) -> Option<&str> {
     let (rest, suffix) = name.rsplit_once('-')?;
-    (length.contains(&suffix.len()) && suffix.chars().all(|c| SUFFIX_ALPHABET.contains(c))).then_some(rest)
+    let is_generated = length.contains(&suffix.len()) && suffix.chars().all(|c| SUFFIX_ALPHABET.contains(c));
+    if is_generated { Some(rest) } else { None }
 }
 
 #[cfg(test)]
@@ -180,12 +185,14 @@ mod tests {
 
     fn identity(kind: &str, filter: &str, chosen: Option<&str>) -> Identity {
         let owner = Owner { kind: kind.into(), name: "heat".into() };
-        Identity::new(&client((!kind.is_empty()).then_some(&owner)), chosen, &[filter.to_owned()])
+        let owner = if kind.is_empty() { None } else { Some(&owner) };
+        Identity::new(&client(owner), chosen, &[filter.to_owned()])
     }
 
     #[test]
     fn the_client_id_follows_from_the_owner_and_not_from_the_shape_of_the_name() {
-        let (own, site) = (format!("plant.{POD}.c"), format!("site7-{POD}"));
+        let own = format!("plant.{POD}.c");
+        let site = format!("site7-{POD}");
         for (kind, filter, chosen, id, naming, expiry) in [
             ("", "a", None, own.as_str(), Naming::Stable, LASTING_EXPIRY),
             ("StatefulSet", GROUP, None, &own, Naming::Stable, LASTING_EXPIRY),
@@ -227,7 +234,8 @@ mod tests {
             ("DaemonSet", GROUP, None, [Pause, Leave, Pause]),
             ("Job", GROUP, None, [Pause, Leave, Leave]),
         ] {
-            let (identity, alone) = (identity(kind, filter, chosen), Neighbours::default());
+            let identity = identity(kind, filter, chosen);
+            let alone = Neighbours::default();
             let successions = [Succession::ThisNode, Succession::Peers, Succession::Unknown];
             assert_eq!(successions.map(|it| identity.parting(it, alone)), expected, "{kind} {filter}");
             assert_eq!(

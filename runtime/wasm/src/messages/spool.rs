@@ -151,11 +151,13 @@ impl Spool {
     /// Completes that.
     pub(super) fn finish(&self, draft: Draft) -> io::Result<FileId> {
         let id = draft.commit()?;
-        self.sync([id].into_iter()).map(|()| id)
+        self.sync([id].into_iter())?;
+        Ok(id)
     }
 
     fn draft(&self, format: u8, size: usize) -> io::Result<Draft> {
-        let (id, usage) = (self.next_id(), Usage::of_file((size + FRAME_BYTES) as u64));
+        let id = self.next_id();
+        let usage = Usage::of_file((size + FRAME_BYTES) as u64);
         self.claim.reserve(usage)?;
         let reservation = Reservation(self.claim.clone(), usage);
         // Without its record, no later container would know whose messages these are.
@@ -172,7 +174,13 @@ impl Spool {
         if files.len() == 0 {
             return Ok(());
         }
-        file::sync_directory(&self.claim.directory).inspect_err(|_| files.for_each(|id| self.remove(id)))
+        let synced = file::sync_directory(&self.claim.directory);
+        if synced.is_err() {
+            for id in files {
+                self.remove(id);
+            }
+        }
+        synced
     }
 
     /// Removes a message. If that fails or a crash undoes it, a later container handles the message again.
@@ -213,6 +221,7 @@ impl Draft {
 
     fn commit(mut self) -> io::Result<FileId> {
         self.file.commit_with(&self.checksum.finalize().to_le_bytes(), Durability::Content)?;
+        // The file now occupies the reserved space, so dropping the reservation must release nothing.
         self.reservation.1 = Usage::default();
         Ok(self.id)
     }
@@ -220,8 +229,10 @@ impl Draft {
 
 fn decode(mut bytes: Vec<u8>) -> Option<Message> {
     let (content, checksum) = bytes.split_last_chunk()?;
-    let (&format, rest) =
-        content.split_first().filter(|_| crc32fast::hash(content).to_le_bytes() == *checksum)?;
+    if crc32fast::hash(content).to_le_bytes() != *checksum {
+        return None;
+    }
+    let (&format, rest) = content.split_first()?;
     if format == FIELDS {
         let (topic, payload, content_type, response_topic, correlation_data): Fields =
             postcard::from_bytes(rest).ok()?;

@@ -29,7 +29,8 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(1800);
 /// # Errors
 /// When the node has too many sessions.
 pub(crate) fn run(shared: Shared) -> Result<BoxFuture<'static, ()>, TooManySessions> {
-    let (container, settings) = (shared.container().clone(), &shared.settings);
+    let container = shared.container().clone();
+    let settings = &shared.settings;
     let ticket = shared.sessions.register(Record {
         family: settings.identity.family.clone(),
         pod: container.record().pod().uid.clone(),
@@ -47,7 +48,8 @@ pub(crate) fn run(shared: Shared) -> Result<BoxFuture<'static, ()>, TooManySessi
 }
 
 async fn hold(shared: Arc<Shared>, mut ticket: Ticket, mut availability: Availability) {
-    let (stop, mut backoff) = (shared.container().stop.clone(), Backoff::new(PAUSES.0, PAUSES.1));
+    let stop = shared.container().stop.clone();
+    let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
     if stop.run_until_cancelled(Box::pin(prove(&shared, &ticket))).await.is_none() {
         return;
     }
@@ -79,8 +81,8 @@ async fn prove(shared: &Shared, ticket: &Ticket) {
 }
 
 async fn wait(shared: &Shared, ticket: &mut Ticket, availability: &mut Availability) -> Arc<Claim> {
-    let (mut changes, mut report_at) =
-        (shared.sessions.changes(), tokio::time::Instant::now() + CONFLICT_AFTER);
+    let mut changes = shared.sessions.changes();
+    let mut report_at = tokio::time::Instant::now() + CONFLICT_AFTER;
     loop {
         if let Some(claim) = ticket.claim() {
             return claim;

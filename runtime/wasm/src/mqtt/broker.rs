@@ -32,7 +32,7 @@ impl<'a> Variables<'a> {
     /// The value of a variable, unless it is empty.
     pub(crate) fn get(self, name: &str) -> Option<&'a str> {
         let (_, value) = self.0.iter().rfind(|(other, _)| other == name)?;
-        Some(value.as_str()).filter(|value| !value.is_empty())
+        if value.is_empty() { None } else { Some(value.as_str()) }
     }
 
     /// The same as a number.
@@ -114,15 +114,16 @@ impl Broker {
                 value: text.to_owned(),
             })?,
         };
+        // TLS encodes the length of a protocol name in one byte.
         if variables.get(ALPN).is_some_and(|name| name.len() > 255 || !broker.has_tls()) {
             return Err(SettingError::InvalidAlpn);
         }
         let fallback_id = variables.get("SAMPAN_MQTT_CLIENT_ID").map(|id| format!("{id}.out"));
         let alpn = variables.get(ALPN).map(str::to_owned);
-        Ok(Some(Self { fallback_id, alpn, ..broker }.with_keep_alive(keep_alive).with_login(
-            variables.get("SAMPAN_MQTT_USERNAME").unwrap_or(&manifest.username),
-            variables.get("SAMPAN_MQTT_PASSWORD").unwrap_or(&manifest.password),
-        )))
+        let username = variables.get("SAMPAN_MQTT_USERNAME").unwrap_or(&manifest.username);
+        let password = variables.get("SAMPAN_MQTT_PASSWORD").unwrap_or(&manifest.password);
+        let broker = Self { fallback_id, alpn, ..broker };
+        Ok(Some(broker.with_keep_alive(keep_alive).with_login(username, password)))
     }
 
     /// Replaces the user name and the password, as far as these are not empty.
@@ -156,8 +157,10 @@ impl Broker {
 
     /// Whether the other one is the same server with the same login.
     pub(super) fn is_same_account(&self, other: &Self) -> bool {
-        (self.has_tls(), &self.host, self.port, &self.login)
-            == (other.has_tls(), &other.host, other.port, &other.login)
+        self.has_tls() == other.has_tls()
+            && self.host == other.host
+            && self.port == other.port
+            && self.login == other.login
     }
 }
 

@@ -72,8 +72,8 @@ fn tls_settings(launch: &Launch) -> io::Result<Settings> {
         let read = |name| inside::read(&directory, name, MAX_FILE_BYTES);
         settings.authorities = read("ca.crt")?;
         if let Some(chain) = read("tls.crt")? {
-            settings.identity =
-                Some((chain, read("tls.key")?.ok_or_else(|| missing(&path.join("tls.key")))?));
+            let key = read("tls.key")?.ok_or_else(|| missing(&path.join("tls.key")))?;
+            settings.identity = Some((chain, key));
         }
     }
     Ok(settings)

@@ -66,6 +66,7 @@ impl Publishers {
     ) -> mpsc::Receiver<Command> {
         let (commands, received) = mpsc::channel(1);
         if let Some(Self { known, subscribers }) = publishers {
+            // Without its sender a publisher's own connection closes, since the broker may allow only one.
             for publisher in known.lock().iter().filter(|known| known.can_use(broker, client_id)) {
                 publisher.connection.lock().take();
             }
@@ -90,8 +91,11 @@ impl Publisher {
         };
         let mut unused = 0;
         all.retain(|other| {
-            unused += usize::from(Arc::strong_count(other) == 1);
-            unused < MAX_UNUSED || Arc::strong_count(other) > 1
+            if Arc::strong_count(other) > 1 {
+                return true;
+            }
+            unused += 1;
+            unused < MAX_UNUSED
         });
         all.insert(0, publisher.clone());
         publisher
@@ -160,7 +164,8 @@ impl Publisher {
         }
         // The first connection may end before it comes to this message.
         for _ in 0..2 {
-            let (commands, (done, result)) = (self.commands(container, launch)?, oneshot::channel());
+            let commands = self.commands(container, launch)?;
+            let (done, result) = oneshot::channel();
             if let Ok(place) = commands.reserve().await {
                 place.send(Command { message: message.clone(), reply: reply.clone(), done });
                 if let Ok(result) = result.await {
@@ -241,7 +246,8 @@ impl Connection {
 
     /// Returns when the connection is no longer needed.
     async fn serve(&mut self, link: &mut Link) -> io::Result<()> {
-        let (mut idle_at, mut is_open) = (Instant::now() + IDLE_TIMEOUT, true);
+        let mut idle_at = Instant::now() + IDLE_TIMEOUT;
+        let mut is_open = true;
         loop {
             let now = Instant::now();
             self.outbound.advance(link, now)?;
@@ -255,8 +261,11 @@ impl Connection {
             tokio::select! {
                 event = link.next(ReadMode::On) => self.handle(link, event?)?,
                 command = self.commands.recv(), if is_open && self.outbound.has_room() => {
-                    (idle_at, is_open) = (Instant::now() + IDLE_TIMEOUT, command.is_some());
-                    command.into_iter().for_each(|command| self.outbound.push(command));
+                    idle_at = Instant::now() + IDLE_TIMEOUT;
+                    match command {
+                        Some(command) => self.outbound.push(command),
+                        None => is_open = false,
+                    }
                 }
                 () = sleep_until(wake_at.into()) => {}
             }
@@ -274,7 +283,8 @@ impl Connection {
                 self.outbound.take_reply(&message, Some(size));
             }
             Event::Packet(packet) if packet.kind == kind::PUBLISH => {
-                self.outbound.take_reply(&packet.message(link.version).ok_or_else(malformed)?.0, None);
+                let (message, _) = packet.message(link.version).ok_or_else(malformed)?;
+                self.outbound.take_reply(&message, None);
             }
             Event::Packet(packet) => self.outbound.acknowledged(link, &packet)?,
             Event::Fragment(_) | Event::Pong => {}

@@ -17,10 +17,11 @@ pub(crate) fn reply_to(message: &Message) -> Option<String> {
 
 /// The message that a guest means.
 pub(crate) fn message(subject: &str, body: Vec<u8>, reply_to: Option<&str>) -> Message {
-    let ((topic, correlation), reply) = (split(subject), reply_to.map(split).unzip());
+    let (topic, correlation) = split(subject);
+    let (response_topic, reply_correlation) = reply_to.map(split).unzip();
     let mut message = Message::new(topic, body);
-    message.properties.response_topic = reply.0;
-    message.properties.correlation_data = correlation.or(reply.1.flatten());
+    message.properties.response_topic = response_topic;
+    message.properties.correlation_data = correlation.or(reply_correlation.flatten());
     message
 }
 

@@ -32,15 +32,17 @@ pub(crate) async fn prepare(components: &[Arc<Instantiator>]) -> Result<(), Appl
     }
     let mut permissions =
         components.iter().filter_map(|component| component.program.config.permissions.as_ref());
-    if let Some(host) =
-        first.host.as_ref().filter(|_| permissions.any(|own| !own.sqlite_databases.is_empty()))
-    {
+    let has_databases = permissions.any(|own| !own.sqlite_databases.is_empty());
+    if has_databases && let Some(host) = &first.host {
         host.sqlite().await?;
     }
     let launch = first.launch().await.map_err(ApplicationError::Variables)?;
     let required = application.required_variables.clone();
     let checked = launch.blocking(move |launch| {
-        required.iter().try_for_each(|name| config::resolve(launch, &format!("{{{{{name}}}}}")).map(drop))
+        for name in &required {
+            config::resolve(launch, &format!("{{{{{name}}}}}"))?;
+        }
+        Ok(())
     });
     checked.await.map_err(ApplicationError::Variables)
 }

@@ -38,7 +38,10 @@ impl Inner {
             container.sessions.end();
         }
         let fed = async {
-            let (Some(input), true) = (stdin, container.config.stdin) else { return };
+            let Some(input) = stdin else { return };
+            if !container.config.stdin {
+                return;
+            }
             let _once = StdinOnceGuard(&container);
             if container.config.tty {
                 let interactive = is_interactive_shell(&container.config.command);

@@ -19,6 +19,7 @@ use super::Inner;
 use super::linked::LinkedContainer;
 use crate::command::file::{self, Executable};
 use crate::command::{self, is_interactive_shell, is_own, toolbox};
+use crate::container::exit::ABORTED;
 use crate::container::{Container, Launch, Termination, profile};
 use crate::guest::program::{LoadError, Program, RunMode};
 use crate::stdio::output::PipeStream;
@@ -101,7 +102,9 @@ impl Inner {
     ) -> Result<i32, RuntimeError> {
         let (linked, own) = self.running_container(id)?;
         let container = linked.container.clone();
-        if let Some((_, arguments)) = command.split_first().filter(|(name, _)| *name == profile::COMMAND) {
+        if let Some((name, arguments)) = command.split_first()
+            && name == profile::COMMAND
+        {
             return Ok(write_profile(&container, arguments, streams).await);
         }
         let surroundings = self
@@ -122,17 +125,18 @@ impl Inner {
         };
         let launch = surroundings.of_command(arguments, variables);
         let outputs = Outputs { stdout: Pipe::default(), stderr: Pipe::default() };
-        let (out, err) = (outputs.stdout.clone(), outputs.stderr.clone());
+        let out = outputs.stdout.clone();
+        let err = outputs.stderr.clone();
         let input = if stdin.is_some() {
             Stdin::new(Pipe::default(), CancellationToken::new(), has_terminal)
         } else {
             Stdin::closed()
         };
         let interrupt = CancellationToken::new();
-        let guest = self.spawn(linked, program, launch, (input.clone(), outputs), &interrupt)?;
+        let guest = self.spawn(linked, program, launch, input.clone(), outputs, &interrupt)?;
         let carried = async {
             let (guest, (), ()) = tokio::join!(guest, drain(&out, stdout), drain(&err, stderr));
-            guest.unwrap_or_else(|error| Termination::Trap(134, error.to_string()))
+            guest.unwrap_or_else(|error| Termination::Trap(ABORTED, error.to_string()))
         };
         let fed = async {
             match stdin {
@@ -176,7 +180,8 @@ impl Inner {
         linked: Arc<LinkedContainer>,
         program: Arc<Program>,
         mut launch: Launch,
-        (stdin, outputs): (Stdin, Outputs),
+        stdin: Stdin,
+        outputs: Outputs,
         interrupt: &CancellationToken,
     ) -> Result<AbortOnDropHandle<Termination>, RuntimeError> {
         let container = linked.container.clone();
@@ -209,7 +214,8 @@ impl Inner {
             if let Some(text) = ended.log_line() {
                 stderr.push(crate::stdio::output::translate_newlines(format!("{text}\n").into(), terminal));
             }
-            drop((outputs, command_slot));
+            drop(outputs);
+drop(command_slot);
             ended
         });
         Ok(AbortOnDropHandle::new(guest))
@@ -242,7 +248,8 @@ impl Inner {
                 Some(Ok((digest, module))) => {
                     let inner = self.clone();
                     let load = async move { inner.module(digest, module).await };
-                    return Ok((self.loading.join(Some(digest), load).await.map_err(cannot)?, command));
+                    let program = self.loading.join(Some(digest), load).await.map_err(cannot)?;
+                    return Ok((program, command));
                 }
                 Some(Err(interpreter)) => {
                     command.splice(..0, interpreter);
@@ -257,7 +264,8 @@ impl Inner {
         if toolbox::provides(program) {
             let inner = self.clone();
             let load = async move { inner.toolbox().await };
-            return Ok((self.loading.join(None, load).await.map_err(cannot)?, command));
+            let program = self.loading.join(None, load).await.map_err(cannot)?;
+            return Ok((program, command));
         }
         Err(cannot("executable file not found in the container, its image or the toolbox".to_owned()))
     }

@@ -28,7 +28,8 @@ impl LaterAddresses {
     ) -> Option<Self> {
         // This address stands for each of the node's.
         let any = [IpAddr::from(Ipv4Addr::BROADCAST)];
-        let (ports, net) = (&container.config.ports, &container.net);
+        let ports = &container.config.ports;
+        let net = &container.net;
         let addresses = if program.command().is_some() {
             host_ports::of_command(ports, net, &any).into_iter().map(|(from, _)| from).collect()
         } else if program.serves_http() {
@@ -38,11 +39,12 @@ impl LaterAddresses {
         };
         let ports: Vec<u16> =
             addresses.iter().filter(|at| any.contains(&at.ip())).map(SocketAddr::port).collect();
-        (!ports.is_empty()).then(|| {
-            let mut node = node.clone();
-            let initial = node.borrow_and_update().clone();
-            Self { ports, node, initial, container: container.clone() }
-        })
+        if ports.is_empty() {
+            return None;
+        }
+        let mut node = node.clone();
+        let initial = node.borrow_and_update().clone();
+        Some(Self { ports, node, initial, container: container.clone() })
     }
 
     /// Follows the node's addresses until the container ends. Must run in the handlers' tokio runtime.
@@ -55,8 +57,10 @@ impl LaterAddresses {
                 forwards.end().await;
             }
             for address in present {
-                if !self.initial.contains(&address) && open.iter().all(|(known, _)| *known != address) {
-                    open.extend(self.forward(address).map(|forwards| (address, forwards)));
+                let is_new =
+                    !self.initial.contains(&address) && open.iter().all(|(known, _)| *known != address);
+                if is_new && let Some(forwards) = self.forward(address) {
+                    open.push((address, forwards));
                 }
             }
         }

@@ -38,7 +38,7 @@ impl LinkedContainer {
             memory_bytes: container.account.used(),
             memory_peak_bytes: container.account.peak(),
             log_bytes: container.log.bytes_on_disk(),
-            requests: serves_http.then(|| container.requests.count()),
+            requests: if serves_http { Some(container.requests.count()) } else { None },
         }
     }
 

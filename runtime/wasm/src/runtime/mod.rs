@@ -161,7 +161,8 @@ impl WasmRuntime {
         let records = Records::open(config.directory.clone(), config.overflow.clone())
             .map_err(io_error("opening the runtime's directory"))?;
         let (sandboxes, containers) = records.load().map_err(io_error("reading the runtime's records"))?;
-        let (network, events) = (config.network.clone(), broadcast::channel(1024).0);
+        let network = config.network.clone();
+        let events = broadcast::channel(1024).0;
         let earlier_pods = containers.iter().map(|record| record.pod().uid.clone()).collect();
         let sessions = Sessions::open(config.directory.join("messages"), earlier_pods, events.clone());
         let earlier = sandboxes.into_iter().map(|record| {
@@ -180,8 +181,9 @@ impl WasmRuntime {
         if config.tune_host {
             limits::raise_memory_maps();
         }
-        let (layout, maps, budget) =
-            (Layout::of_this_process(), limits::memory_maps(), config.budget.clone());
+        let layout = Layout::of_this_process();
+        let maps = limits::memory_maps();
+        let budget = config.budget.clone();
         let facts = node::facts(&layout, maps, budget.descriptors.capacity(), budget.memory);
         let account = NodeAccount::new(budget, layout, layout.commands.min(layout.commands_within(maps)));
         let inner = Inner {
@@ -253,7 +255,10 @@ impl WasmRuntime {
             let ContainerEntry::Current(linked) = entry else { return None };
             let holds = linked.host.as_ref()?.lifecycle.holds_updates()
                 && matches!(linked.container.state(), ContainerState::Running { .. });
-            let record = holds.then(|| linked.container.record())?;
+            if !holds {
+                return None;
+            }
+            let record = linked.container.record();
             Some(format!("{}/{}", record.pod().namespace, record.pod().name))
         };
         tables.containers.values().filter_map(holder).collect()
@@ -351,14 +356,12 @@ impl ContainerRuntime for WasmRuntime {
         let id = SandboxId(random_id()?);
         let record = SandboxRecord { id: id.clone(), config, created_at: SystemTime::now().into() };
         let net = Arc::new(PodNet::new(&record.config, self.inner.config.network.clone()));
-        let (records, saved) = (self.inner.records.clone(), record.clone());
+        let records = self.inner.records.clone();
+        let saved = record.clone();
         self.inner.blocking("recording a sandbox", move || records.save_sandbox(&saved)).await?;
         self.inner.sessions.sandbox_started(&id, &record.config.pod);
-        self.inner
-            .tables
-            .lock()
-            .sandboxes
-            .insert(id.clone(), Sandbox { record, net, ready: true, files: None });
+        let sandbox = Sandbox { record, net, ready: true, files: None };
+        self.inner.tables.lock().sandboxes.insert(id.clone(), sandbox);
         Ok(id)
     }
 
@@ -383,15 +386,20 @@ impl ContainerRuntime for WasmRuntime {
         let gone: Vec<_> = self.inner.containers_of(id).into_iter().map(|(id, _)| id).collect();
         {
             let mut tables = self.inner.tables.lock();
-            gone.iter().for_each(|id| drop(tables.containers.remove(id)));
+            for container in &gone {
+                tables.containers.remove(container);
+            }
             if tables.sandboxes.remove(id).is_none() {
                 return Ok(());
             }
         }
-        let (records, id) = (self.inner.records.clone(), id.clone());
+        let records = self.inner.records.clone();
+        let id = id.clone();
         self.inner
             .blocking("removing a sandbox", move || {
-                gone.iter().for_each(|id| records.remove_container(id));
+                for container in &gone {
+                    records.remove_container(container);
+                }
                 records.remove_sandbox(&id);
                 Ok(())
             })
@@ -434,7 +442,8 @@ impl ContainerRuntime for WasmRuntime {
             self.inner.end(&container, Duration::ZERO).await;
         }
         self.inner.tables.lock().containers.remove(id);
-        let (records, id) = (self.inner.records.clone(), id.clone());
+        let records = self.inner.records.clone();
+        let id = id.clone();
         self.inner
             .blocking("removing a container", move || {
                 records.remove_container(&id);

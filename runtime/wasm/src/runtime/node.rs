@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn the_tightest_limit_caps_the_pods_and_is_named() {
-        let (large, pi) = (Layout::plan(1 << 47, 24 << 30, 65_530), Layout::plan(1 << 39, 4 << 30, 65_530));
+        let large = Layout::plan(1 << 47, 24 << 30, 65_530);
+        let pi = Layout::plan(1 << 39, 4 << 30, 65_530);
         for (layout, maps, descriptors, memory, expected, limit) in [
             (large, 1 << 20, 300_000, 24 << 30, 20_834, "address space"),
             (large, 65_530, 300_000, 24 << 30, 5_182, "vm.max_map_count"),

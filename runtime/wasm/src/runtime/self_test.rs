@@ -56,7 +56,9 @@ pub async fn self_test(
     let image = images.pull(IMAGE, &[]).await?;
     images.prepare(&image.id).await?;
     let sandbox = runtime.run_sandbox(sandbox(directory)).await?;
-    let (id, mut events) = (runtime.create_container(&sandbox, container(image.id)).await?, runtime.events());
+    let id = runtime.create_container(&sandbox, container(image.id)).await?;
+    // The subscription comes before the start, so that the exit event cannot be missed.
+    let mut events = runtime.events();
     runtime.start_container(&id).await?;
     while events.next().await.is_some_and(|event| !matches!(event, ContainerEvent::Exited { .. })) {}
     match runtime.container_status(&id).await?.state {

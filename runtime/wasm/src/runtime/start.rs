@@ -75,7 +75,7 @@ impl Inner {
         sandbox: &SandboxId,
         config: ContainerConfig,
     ) -> Result<ContainerId, RuntimeError> {
-        let (sandbox, net, files) = {
+        let (mut sandbox, net, files) = {
             let mut tables = self.tables.lock();
             let found = tables.sandboxes.get_mut(sandbox).ok_or_else(|| not_found("sandbox", &sandbox.0))?;
             if !found.ready {
@@ -103,12 +103,12 @@ impl Inner {
         host_ports::check(&config).map_err(|error| RuntimeError::Invalid { why: chain(&error) })?;
         let program = self.program(&config).await?;
         let (plan, name_files, threads) = self.inspect(&sandbox.config, &config).await?;
-        let (records, of_pod) = (self.records.clone(), sandbox.config.log_directory.clone());
+        let records = self.records.clone();
+        let of_pod = sandbox.config.log_directory.clone();
         let log_directory =
             self.blocking("choosing a log directory", move || Ok(records.log_directory(&of_pod))).await?;
 
         let id = ContainerId(random_id()?);
-        let mut sandbox = sandbox;
         sandbox.config.log_directory = log_directory;
         let record = ContainerRecord::new(&id, &sandbox, &config, SystemTime::now());
         let is_overflow = self.config.overflow.iter().any(|it| record.log_path().starts_with(&it.logs));
@@ -118,7 +118,8 @@ impl Inner {
             self.config.log_flush_interval,
             self.threads.batch().clone(),
         );
-        let (records, saved) = (self.records.clone(), record.clone());
+        let records = self.records.clone();
+        let saved = record.clone();
         self.blocking("recording a container", move || records.save_container(&saved)).await?;
         let host = HostState::of(&program, &self.events, self.sqlite_loader());
         let making = ContainerParts {
@@ -154,7 +155,9 @@ impl Inner {
             .admit(&workload, Instant::now())
             .map_err(|error| RuntimeError::Exhausted { why: error.to_string() })?;
         let threads = FileThreads::new().map_err(io_error("creating a container's threads"))?;
-        let (mounts, read_only_root, pod) = (config.mounts.clone(), config.read_only_root, pod.clone());
+        let mounts = config.mounts.clone();
+        let read_only_root = config.read_only_root;
+        let pod = pod.clone();
         let sub_paths = config.sub_paths.clone();
         let inspected =
             threads.run(move || Ok((plan_mounts(&mounts, &sub_paths, read_only_root), NameFiles::of(&pod))));
@@ -163,7 +166,8 @@ impl Inner {
             return Err(RuntimeError::TimedOut { what: "inspecting the container's mounts".to_owned() });
         };
         let (planned, name_files) = inspected.map_err(io_error("inspecting a container's mounts"))?;
-        Ok((planned.map_err(|error| RuntimeError::Invalid { why: chain(&error) })?, name_files, threads))
+        let planned = planned.map_err(|error| RuntimeError::Invalid { why: chain(&error) })?;
+        Ok((planned, name_files, threads))
     }
 
     /// Compiles and links the guest that runs SQLite, when a container first needs it.
@@ -173,7 +177,8 @@ impl Inner {
             let inner = inner.upgrade();
             // The result is shared, so the work is neither charged to the guest that asks nor ended with it.
             let loading = tokio::spawn(async move {
-                let (inner, source) = inner.zip(sampan_images::sqlite_module()).ok_or(LoadError::Stopping)?;
+                let inner = inner.ok_or(LoadError::Stopping)?;
+                let source = sampan_images::sqlite_module().ok_or(LoadError::Stopping)?;
                 let bytes = source.bytes.read()?;
                 inner.module(source.digest, bytes.into()).await
             });
@@ -183,9 +188,12 @@ impl Inner {
 
     /// Sends a container's warnings as events.
     fn warn(&self, pod: &PodRef, container: &str) -> WarningSink {
-        let (events, pod, container) = (self.events.clone(), pod.clone(), container.to_owned());
+        let events = self.events.clone();
+        let pod = pod.clone();
+        let container = container.to_owned();
         Box::new(move |reason, message| {
-            let (pod, container) = (pod.clone(), container.clone());
+            let pod = pod.clone();
+            let container = container.clone();
             // This fails if no receiver exists.
             let _ = events.send(ContainerEvent::Warning { pod, container, reason, message });
         })
@@ -209,11 +217,15 @@ impl Inner {
 
     /// Replaces baseline code in the background. That continues after the container's end, for the next one.
     fn optimise(self: &Arc<Self>, config: &ContainerConfig, program: &Arc<Program>) {
-        let (image, id, artifacts) = (config.image.clone(), config.image_id.clone(), self.artifacts.clone());
-        let (inner, program) = (Arc::downgrade(self), Arc::downgrade(program));
+        let image = config.image.clone();
+        let id = config.image_id.clone();
+        let artifacts = self.artifacts.clone();
+        let inner = Arc::downgrade(self);
+        let program = Arc::downgrade(program);
         sampan_util::spawn(async move {
             let replaced = artifacts.optimised(&id).await.map_err(LoadError::from).and_then(|optimised| {
-                let Some((inner, program)) = inner.upgrade().zip(program.upgrade()) else { return Ok(()) };
+                let Some(inner) = inner.upgrade() else { return Ok(()) };
+                let Some(program) = program.upgrade() else { return Ok(()) };
                 inner.programs.replace(&program, &optimised).map_err(LoadError::Link)
             });
             if let Err(error) = replaced {
@@ -233,7 +245,9 @@ impl Inner {
             return Err(RuntimeError::Start { why: "the container has ended".into() });
         };
         let later = LaterAddresses::new(&container, &program, &self.config.host_addresses);
-        program.warnings().iter().for_each(|(reason, message)| container.account.event(reason, message));
+        for (reason, message) in program.warnings() {
+            container.account.event(reason, &message);
+        }
         if program.command().is_some() {
             self.start_command(id, linked, program).await?;
         } else {
@@ -283,7 +297,8 @@ impl Inner {
                 program.mismatch.can_listen,
             ));
         }
-        let (inner, id) = (self.clone(), id.clone());
+        let inner = self.clone();
+        let id = id.clone();
         self.threads.batch().spawn(async move {
             // The log file exists from the start, even if the guest writes nothing.
             let log = container.log.clone();
@@ -294,8 +309,10 @@ impl Inner {
                 }
                 None => Termination::CannotRun("the image is not a command".to_owned()),
             };
+            // The leases and ports are released before the exit is reported, so that a restart finds them free.
             drop(program);
-            drop((command_slot, descriptors));
+            drop(command_slot);
+            drop(descriptors);
             forwarded.end().await;
             inner.ended(&id, &linked, ended).await;
         });
@@ -307,7 +324,9 @@ impl Inner {
         container: &Arc<Container>,
         program: &Arc<Program>,
     ) -> Result<Arc<Launch>, StartError> {
-        let (container, program, records) = (container.clone(), program.clone(), self.records.clone());
+        let container = container.clone();
+        let program = program.clone();
+        let records = self.records.clone();
         let made =
             self.threads.batch().spawn(async move { container.launch(&records, &program.config).await });
         Ok(AbortOnDropHandle::new(made).await??)
@@ -347,9 +366,12 @@ impl Inner {
         container.mark_running()?;
         self.handler_addresses.add(&addresses, &handler);
         self.send_event(id, &container, Transition::Started);
-        let (inner, id) = (self.clone(), id.clone());
+        let inner = self.clone();
+        let id = id.clone();
         self.threads.http().spawn(async move {
-            triggers.into_iter().for_each(|trigger| handler.spawn_trigger(trigger));
+            for trigger in triggers {
+                handler.spawn_trigger(trigger);
+            }
             let ended = handler.clone().run(listeners).await;
             inner.handler_addresses.remove(&addresses, &handler);
             drop(descriptors);
@@ -369,7 +391,9 @@ impl Inner {
         let components = Instantiator::of(container, linked.host.as_ref(), program, &self.records);
         let handler = Handler::new(container, &components, &settings)?;
         application::prepare(&components).await?;
-        Ok((Arc::new(handler), triggers::plan(&components, &settings, &self.sessions).await?))
+        let handler = Arc::new(handler);
+        let triggers = triggers::plan(&components, &settings, &self.sessions).await?;
+        Ok((handler, triggers))
     }
 
     /// Records the end of a container that could not be started.
@@ -381,8 +405,10 @@ impl Inner {
     ) -> Result<(), RuntimeError> {
         linked.container.mark_running()?;
         let why = chain(&error);
-        let (inner, linked, id, ended) =
-            (self.clone(), linked.clone(), id.clone(), Termination::CannotRun(why.clone()));
+        let inner = self.clone();
+        let linked = linked.clone();
+        let id = id.clone();
+        let ended = Termination::CannotRun(why.clone());
         let _ = self.threads.batch().spawn(async move { inner.ended(&id, &linked, ended).await }).await;
         Err(RuntimeError::Start { why })
     }
@@ -396,7 +422,8 @@ impl Inner {
     }
 
     fn send_event(&self, id: &ContainerId, container: &Container, happened: Transition) {
-        let (pod, container) = (container.record().pod().clone(), id.clone());
+        let pod = container.record().pod().clone();
+        let container = id.clone();
         // This fails if no receiver exists.
         let _ = self.events.send(match happened {
             Transition::Started => ContainerEvent::Started { pod, container },

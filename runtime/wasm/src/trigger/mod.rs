@@ -81,7 +81,7 @@ impl MessageExport {
 
     /// The handler of a component of a Spin application.
     pub(crate) fn of_application(component: &Instantiator) -> Option<Self> {
-        exports(component, MESSAGE_EXPORT).then_some(Self::Spin).or_else(|| Self::of_module(component))
+        if exports(component, MESSAGE_EXPORT) { Some(Self::Spin) } else { Self::of_module(component) }
     }
 }
 
@@ -123,7 +123,8 @@ impl Callee {
 fn trapped(error: wasmtime::Error) -> Failure {
     let is_overload = error.is::<Overloaded>() || error.is::<PoolConcurrencyLimitError>();
     // The first line is that of the event; the log also gets the backtrace.
-    let (cause, whole) = (error.root_cause().to_string(), format!("{error:?}"));
+    let cause = error.root_cause().to_string();
+    let whole = format!("{error:?}");
     let why = if error.chain().count() > 1 { format!("{cause}\n{whole}") } else { cause };
     (if is_overload { Outcome::NoRoom } else { Outcome::Failed }, why)
 }
@@ -137,24 +138,22 @@ async fn invoke(
     Ok(match input {
         Input::Cron(timestamp) => {
             let arguments = (CronMetadata { timestamp: *timestamp },);
-            let returned = call_export(store, instance, (None, CRON_EXPORT), arguments).await?;
+            let returned = call_export(store, instance, None, CRON_EXPORT, arguments).await?;
             returned.map_err(|CronError::Other(why)| failed(why))
         }
         Input::Message(MessageExport::Spin, message) => {
             let arguments = (message.payload.clone(), MqttMetadata { topic: message.topic.clone() });
-            let returned = call_export(store, instance, (None, MESSAGE_EXPORT), arguments).await?;
+            let returned = call_export(store, instance, None, MESSAGE_EXPORT, arguments).await?;
             returned.map_err(|MqttError::Other(why)| failed(why))
         }
         Input::Message(MessageExport::WasmcloudV2, message) => {
             let arguments = (v2::BrokerMessage::from(Message::clone(message)),);
-            call_export(store, instance, (Some(WASMCLOUD_V2), MESSAGE_EXPORT), arguments)
-                .await?
-                .map_err(failed)
+            call_export(store, instance, Some(WASMCLOUD_V2), MESSAGE_EXPORT, arguments).await?.map_err(failed)
         }
         Input::Message(MessageExport::WasmcloudV3, message) => {
             let arguments = (v3::BrokerMessage::new(&mut *store, Message::clone(message))?,);
             let returned =
-                call_export(store, instance, (Some(WASMCLOUD_V3), MESSAGE_EXPORT), arguments).await?;
+                call_export(store, instance, Some(WASMCLOUD_V3), MESSAGE_EXPORT, arguments).await?;
             returned.map_err(|error| match error {
                 v3::HandleMessageError::Reject => (Outcome::Rejected, "it rejected the message".to_owned()),
                 v3::HandleMessageError::Retry => failed("it asked for another delivery".to_owned()),
@@ -168,7 +167,8 @@ async fn invoke(
 async fn call_export<A, E>(
     store: &mut Store<Guest>,
     instance: Instance,
-    (interface, name): (Option<&str>, &str),
+    interface: Option<&str>,
+    name: &str,
     arguments: A,
 ) -> wasmtime::Result<Result<(), E>>
 where

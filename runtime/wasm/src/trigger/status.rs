@@ -42,13 +42,15 @@ impl Availability {
     }
 
     pub(crate) fn set_up(&mut self) {
-        if !std::mem::replace(&mut self.is_up, true) {
+        if !self.is_up {
+            self.is_up = true;
             self.status.change_outages(|outages| outages.saturating_sub(1));
         }
     }
 
     pub(crate) fn set_down(&mut self) {
-        if std::mem::take(&mut self.is_up) {
+        if self.is_up {
+            self.is_up = false;
             self.status.change_outages(|outages| outages + 1);
         }
     }
@@ -57,7 +59,7 @@ impl Availability {
 impl Status {
     /// The status of the container whose first component this is.
     pub(crate) fn new(first: &Instantiator) -> Self {
-        let outages = (!first.program.serves_http()).then(Mutex::default);
+        let outages = if first.program.serves_http() { None } else { Some(Mutex::default()) };
         Self {
             container: first.container.clone(),
             host: first.host.clone(),
@@ -86,7 +88,9 @@ impl Status {
     }
 
     fn change_outages(&self, change: fn(usize) -> usize) {
-        let Some((outages, host)) = self.outages.as_ref().zip(self.host.as_ref()) else { return };
+        let Some(outages) = &self.outages else { return };
+        let Some(host) = &self.host else { return };
+        // The lock is held while the readiness is declared, so that the last declaration has the last count.
         let mut outages = outages.lock();
         *outages = change(*outages);
         host.lifecycle.declare(*outages == 0, &self.container);

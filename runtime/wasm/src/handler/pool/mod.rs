@@ -116,20 +116,22 @@ impl Pool {
             _ => (request, None),
         };
         let (reply, mut answer) = oneshot::channel();
-        let (client, is_head) =
-            (Client::new(self.container.requests.begin()), request.method() == Method::HEAD);
+        let client = Client::new(self.container.requests.begin());
+        let is_head = request.method() == Method::HEAD;
         let is_probe = request.extensions().get::<sampan_cri::ProbeRequest>().is_some();
         let job = Job { request, reply, deadline, exchange: client.exchange.clone(), is_probe };
         let early = if is_serial(self.component.program.fastest()) {
             self.submit_serial(job, &mut answer)?
         } else {
-            self.submit(job).map(|()| None)?
+            self.submit(job)?;
+            None
         };
         let has_instance = || client.exchange.has_instance.load(Relaxed);
         let answer = match early {
             Some(outcome) => Ok(outcome),
             None => match tokio::time::timeout_at(deadline, &mut answer).await {
                 Ok(answer) => answer,
+                // The task that runs the instance enforces the deadline.
                 Err(_) if has_instance() => answer.await,
                 Err(_) => return Err(self.busy()),
             },
@@ -155,6 +157,14 @@ impl Pool {
             self.container.account.report(self.component.wait_queue.shortage());
         }
         Failure::Busy
+    }
+
+    /// Wakes the idle workers, because the container ends.
+    pub(super) fn wake_idle(&self) {
+        let idle = self.queue.lock().drain_idle();
+        for waker in idle {
+            waker.wake();
+        }
     }
 
     /// Passes a request to an idle instance, to a new one, or to the queue if that has room.
@@ -217,7 +227,9 @@ impl Pool {
         exchanges: impl IntoIterator<Item = &'a Arc<Exchange>>,
     ) {
         let is_overload = is_overload(error);
-        exchanges.into_iter().for_each(|exchange| exchange.has_instance.store(!is_overload, Relaxed));
+        for exchange in exchanges {
+            exchange.has_instance.store(!is_overload, Relaxed);
+        }
         if is_overload {
             self.container.log.line(&format!("error: {}", error.root_cause()));
         } else if !error.is::<OutOfMemory>() {

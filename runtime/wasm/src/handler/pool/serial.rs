@@ -110,14 +110,17 @@ impl Pool {
         job: Job,
         replies: &mut oneshot::Receiver<Outcome>,
     ) -> Result<Option<Outcome>, Failure> {
-        let (others, counted) = (self.serial.requests.fetch_add(1, Relaxed), RequestGuard(self.clone()));
+        let others = self.serial.requests.fetch_add(1, Relaxed);
+        let counted = RequestGuard(self.clone());
         if others >= self.settings.max_instances + self.settings.max_waiting {
             return Err(self.busy());
         }
-        let (deadline, exchange) = (job.deadline, job.exchange.clone());
+        let deadline = job.deadline;
+        let exchange = job.exchange.clone();
         let mut work = CpuMetered::new(counted.serve(job), &self.container.account);
         let mut resume = || (&mut work).now_or_never().is_some();
-        let (mut has_ended, mut outcome) = (resume(), replies.try_recv().ok().flatten());
+        let mut has_ended = resume();
+        let mut outcome = replies.try_recv().ok().flatten();
         if !has_ended && let Some(Ok(response)) = &mut outcome {
             has_ended = read_ahead(response.body_mut(), std::time::Instant::now() + MAX_DELAY, resume);
         }
@@ -151,7 +154,8 @@ impl Pool {
         let Some(counted) = account::Idle::new(&self.container.account) else { return };
         let mut idle = self.serial.idle.lock();
         idle.instances.push((instance, counted));
-        if !std::mem::replace(&mut idle.is_swept, true) {
+        if !idle.is_swept {
+            idle.is_swept = true;
             sampan_util::spawn(self.clone().sweep());
         }
         drop(idle);
@@ -164,9 +168,11 @@ impl Pool {
     async fn sweep(self: Arc<Self>) {
         let mut keeps_some = true;
         loop {
+            // The future is created before the sweep, so that a notification during it is not lost.
             let reclaim = self.container.account.reclaim.notified();
             let next = {
-                let (mut idle, now) = (self.serial.idle.lock(), Instant::now());
+                let mut idle = self.serial.idle.lock();
+                let now = Instant::now();
                 idle.instances.retain(|(instance, _)| keeps_some && instance.expires > Some(now));
                 idle.is_swept = !idle.instances.is_empty();
                 idle.instances.iter().filter_map(|(instance, _)| instance.expires).min()
@@ -213,6 +219,7 @@ impl RequestGuard {
         if let Some(debt) = pool.container.account.cpu.debt() {
             tokio::time::sleep(debt).await;
         }
+        // A new request must not overtake those that wait for an instance.
         let idle = if pool.component.wait_queue.is_empty() { pool.take_idle() } else { None };
         let mut instance = match idle {
             Some(instance) => instance,

@@ -60,10 +60,13 @@ impl WorkerStatus {
     fn next_end(&self, cx: &Context<'_>) -> Option<(Instant, bool)> {
         let mut outstanding = self.outstanding.lock();
         outstanding.retain(|(_, exchange)| !exchange.is_complete.load(Relaxed));
-        let (mut overdue, mut abandoned, mut has_client) = (None::<Instant>, None, false);
+        let mut overdue: Option<Instant> = None;
+        let mut abandoned: Option<Instant> = None;
+        let mut has_client = false;
         for (deadline, exchange) in outstanding.iter() {
             let end = exchange.poll_end(cx);
-            (abandoned, has_client) = (abandoned.max(end), has_client || end.is_none());
+            abandoned = abandoned.max(end);
+            has_client |= end.is_none();
             if end.is_none() && !exchange.has_response.load(Relaxed) {
                 overdue = Some(overdue.map_or(*deadline, |earlier| earlier.min(*deadline)));
             }
@@ -87,14 +90,17 @@ async fn wait_for_room(pool: &Pool, launch: &Launch, first: Job) -> Option<(Inst
         return Some((account, first));
     }
     let idle = pool.queue.lock().requeue(first);
-    idle.into_iter().for_each(std::task::Waker::wake);
+    if let Some(waker) = idle {
+        waker.wake();
+    }
     let attempt = || {
         let mut queue = pool.queue.lock();
         queue.retain(Job::has_client);
         if queue.waiting() == 0 {
             return Ok(None);
         }
-        Ok(Some(pool.component.try_reserve(launch)?).zip(queue.pop()))
+        let account = pool.component.try_reserve(launch)?;
+        Ok(queue.pop().map(|job| (account, job)))
     };
     pool.component.wait_queue.until(&pool.container.account, attempt).await
 }
@@ -103,9 +109,8 @@ async fn wait_for_room(pool: &Pool, launch: &Launch, first: Job) -> Option<(Inst
 pub(super) async fn work(pool: Arc<Pool>, id: u64, first: Job) {
     let membership = Membership { pool: pool.clone(), id };
     // A request that was queued for baseline code stays with it, if the optimised code runs without workers.
-    let program = Some(pool.component.program.fastest())
-        .filter(|fastest| !is_serial(fastest))
-        .unwrap_or(&pool.component.program);
+    let fastest = pool.component.program.fastest();
+    let program = if is_serial(fastest) { &pool.component.program } else { fastest };
     let launch = match pool.component.launch().await {
         Ok(launch) => launch,
         Err(error) => return pool.failed(&error.into(), [&first.exchange]),
@@ -149,6 +154,7 @@ pub(super) async fn work(pool: Arc<Pool>, id: u64, first: Job) {
             pool.failed(&error, watch.outstanding.lock().iter().map(|(_, exchange)| exchange));
         }
     }
+    // The store goes first: leaving the queue may start another instance, which needs its memory.
     drop(store);
     drop(membership);
 }
@@ -210,7 +216,8 @@ impl<'a> EventLoop<'a> {
         let mut idle_since = Instant::now();
         let mut idle_alarm = Box::pin(tokio::time::sleep(idle));
         let account = &self.pool.container.account;
-        let (mut reclaim, mut counted_idle) = (Box::pin(account.reclaim.notified()), None);
+        let mut reclaim = Box::pin(account.reclaim.notified());
+        let mut counted_idle: Option<Idle> = None;
         std::future::poll_fn(move |cx| {
             loop {
                 if let Some(job) = next.take().filter(Job::has_client) {
@@ -228,7 +235,8 @@ impl<'a> EventLoop<'a> {
                     self.offered = next.is_none();
                     if let Some(next) = &next {
                         if !next.is_probe {
-                            (warm, idle_since) = (true, Instant::now());
+                            warm = true;
+                            idle_since = Instant::now();
                         }
                         continue;
                     }
@@ -240,7 +248,9 @@ impl<'a> EventLoop<'a> {
                     return Poll::Pending;
                 }
                 self.watch.outstanding.lock().clear();
-                counted_idle = counted_idle.take().or_else(|| Idle::new(account));
+                if counted_idle.is_none() {
+                    counted_idle = Idle::new(account);
+                }
                 let must_give_way = counted_idle.is_none() || reclaim.as_mut().poll(cx).is_ready();
                 if !self.offered || !warm || must_give_way || self.pool.container.stop.is_cancelled() {
                     return Poll::Ready(Ok(()));
@@ -286,7 +296,8 @@ impl<'a> EventLoop<'a> {
     }
 
     fn decline(&mut self) {
-        if std::mem::take(&mut self.offered) {
+        if self.offered {
+            self.offered = false;
             let max = self.pool.settings.max_instances;
             let placed = self.pool.queue.lock().decline(self.id, max);
             apply_assignment(self.pool, placed);

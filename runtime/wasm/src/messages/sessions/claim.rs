@@ -67,14 +67,13 @@ impl Claim {
         let _alone = self.saving.lock();
         // The user may have deleted the directory.
         let exists = self.directory.exists();
-        let Some(record) =
-            self.with(|slot| (!slot.is_saved || !exists).then(|| slot.record.clone())).flatten()
-        else {
-            return Ok(());
-        };
+        let unsaved =
+            |slot: &mut Slot| if slot.is_saved && exists { None } else { Some(slot.record.clone()) };
+        let Some(record) = self.with(unsaved).flatten() else { return Ok(()) };
         file::make_private_dir(&self.directory)?;
         sampan_util::kept::write_json(&self.directory.join(RECORD_FILE), &record)?;
         file::sync_parent(&self.directory)?;
+        // The record may have changed while it was written.
         self.with(|slot| slot.is_saved = slot.record == record);
         Ok(())
     }
@@ -93,7 +92,8 @@ impl Claim {
     fn remove(&self) -> io::Result<()> {
         let _alone = self.saving.lock();
         self.with(|slot| {
-            (slot.is_saved, slot.record.expiry) = (false, 0);
+            slot.is_saved = false;
+            slot.record.expiry = 0;
             slot.record.filters.clear();
         });
         match std::fs::remove_dir_all(&self.directory) {
@@ -120,9 +120,9 @@ impl Claim {
             let hint = " (the node's events MessagesLeft name those without a pod)";
             return full("the node's store", NODE_LIMIT, hint);
         }
-        match state.slots.get_mut(&self.name).filter(|slot| (slot.usage + more).fits(SESSION_LIMIT)) {
-            Some(slot) => slot.usage = slot.usage + more,
-            None => return full("the session's store", SESSION_LIMIT, ""),
+        match state.slots.get_mut(&self.name) {
+            Some(slot) if (slot.usage + more).fits(SESSION_LIMIT) => slot.usage = slot.usage + more,
+            _ => return full("the session's store", SESSION_LIMIT, ""),
         }
         Ok(())
     }
@@ -145,7 +145,11 @@ impl Claim {
 
     /// Records at which broker the holder is subscribed.
     pub(in crate::messages) fn set_subscribed(&self, broker: Option<&Broker>) {
-        self.with(|slot| slot.holder.as_mut().map(|holder| holder.subscribed_at = broker.cloned()));
+        self.with(|slot| {
+            if let Some(holder) = &mut slot.holder {
+                holder.subscribed_at = broker.cloned();
+            }
+        });
         self.sessions.changes.send_replace(());
     }
 

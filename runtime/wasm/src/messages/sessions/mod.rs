@@ -58,8 +58,10 @@ struct State {
     slots: BTreeMap<String, Slot>,
     /// The UIDs of the pods that have a sandbox.
     pods: HashMap<SandboxId, String>,
-    /// Those of the node's previous run that have not had one again, and until when they are expected.
-    expected: (HashSet<String>, Instant),
+    /// Those of the node's previous run that have not had one again.
+    expected: HashSet<String>,
+    /// Until when these are expected.
+    grace_ends: Instant,
 }
 
 struct Slot {
@@ -115,11 +117,11 @@ impl Slot {
 
 impl State {
     fn is_orphan(&self, slot: &Slot) -> bool {
-        let (pod, (expected, until)) = (&slot.record.pod, &self.expected);
+        let pod = &slot.record.pod;
         slot.holder.is_none()
             && slot.tickets == 0
             && !self.pods.values().any(|other| other == pod)
-            && !(expected.contains(pod) && Instant::now() < *until)
+            && !(self.expected.contains(pod) && Instant::now() < self.grace_ends)
     }
 
     fn usage(&self) -> Usage {
@@ -142,11 +144,12 @@ impl State {
     fn earlier_id(&self, wanted: &Record) -> Option<&String> {
         let is_alike = |slot: &&Slot| {
             let Record { family, broker, naming, .. } = &slot.record;
-            (family, broker, *naming) == (&wanted.family, &wanted.broker, Naming::Generated)
+            *family == wanted.family && *broker == wanted.broker && *naming == Naming::Generated
         };
         let alike = || self.slots.values().filter(is_alike);
         let own = alike().find(|slot| slot.record.pod == wanted.pod);
-        Some(&own.or_else(|| alike().find(|slot| self.is_orphan(slot)))?.record.client_id)
+        let slot = own.or_else(|| alike().find(|slot| self.is_orphan(slot)))?;
+        Some(&slot.record.client_id)
     }
 }
 
@@ -163,15 +166,20 @@ impl Sessions {
         let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         let slots = directories
             .filter_map(|entry| Some((entry.file_name().into_string().ok()?, Slot::load(&entry.path()))));
-        let expected = (earlier_pods, Instant::now() + RETURN_GRACE);
-        let state = Mutex::new(State { slots: slots.collect(), pods: HashMap::new(), expected });
+        let grace_ends = Instant::now() + RETURN_GRACE;
+        let state = Mutex::new(State {
+            slots: slots.collect(),
+            pods: HashMap::new(),
+            expected: earlier_pods,
+            grace_ends,
+        });
         Arc::new(Self { root, state, changes: watch::Sender::new(()), inherited, events })
     }
 
     /// Records that a pod runs on the node.
     pub(crate) fn sandbox_started(&self, id: &SandboxId, pod: &PodRef) {
         let mut state = self.state.lock();
-        state.expected.0.remove(&pod.uid);
+        state.expected.remove(&pod.uid);
         state.pods.insert(id.clone(), pod.uid.clone());
     }
 
@@ -193,7 +201,7 @@ impl Sessions {
 
     /// When the sessions of pods that have not returned since the node's start become orphans.
     pub(super) fn grace_ends(&self) -> Instant {
-        self.state.lock().expected.1
+        self.state.lock().grace_ends
     }
 
     /// Chooses the session of a subscriber.
@@ -220,7 +228,8 @@ impl Sessions {
                 drop(std::fs::remove_dir_all(directory));
             }
         }
-        state.slots.entry(name.clone()).or_insert_with(|| Slot::new(record.clone())).tickets += 1;
+        let slot = state.slots.entry(name.clone()).or_insert_with(|| Slot::new(record.clone()));
+        slot.tickets += 1;
         Ok(Ticket { sessions: self.clone(), name, record, is_demanding: false })
     }
 
@@ -250,8 +259,11 @@ impl Ticket {
 
     /// From now until it gets the session, [`Self::claim`] asks the holder to yield.
     pub(super) fn demand(&mut self) {
-        if let Some(slot) = self.sessions.state.lock().slots.get_mut(&self.name) {
-            slot.demands += usize::from(!std::mem::replace(&mut self.is_demanding, true));
+        if !self.is_demanding
+            && let Some(slot) = self.sessions.state.lock().slots.get_mut(&self.name)
+        {
+            self.is_demanding = true;
+            slot.demands += 1;
         }
     }
 
@@ -262,7 +274,10 @@ impl Ticket {
         match &slot.holder {
             Some(holder) if self.is_demanding => holder.yielded.cancel(),
             None if self.is_demanding || slot.demands == 0 => {
-                slot.demands -= usize::from(std::mem::take(&mut self.is_demanding));
+                if self.is_demanding {
+                    self.is_demanding = false;
+                    slot.demands -= 1;
+                }
                 let record = self.record.continuing(&slot.record);
                 slot.is_saved &= record == slot.record;
                 slot.record = record;
@@ -278,7 +293,9 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         if let Some(slot) = self.sessions.state.lock().slots.get_mut(&self.name) {
             slot.tickets -= 1;
-            slot.demands -= usize::from(self.is_demanding);
+            if self.is_demanding {
+                slot.demands -= 1;
+            }
         }
         self.sessions.changes.send_replace(());
     }

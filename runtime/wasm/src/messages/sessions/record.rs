@@ -2,10 +2,11 @@
 
 use std::ops::{Add, Sub};
 
+use sampan_mqtt_delivery::subscriptions::is_shared;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::messages::identity::{Naming, is_shared};
+use crate::messages::identity::Naming;
 
 /// What one session may store, and all of them together.
 pub(super) const SESSION_LIMIT: Usage = Usage { messages: 4096, bytes: 32 << 20 };
@@ -101,7 +102,9 @@ impl Record {
     /// Whether this session is a member of all groups that the other one is in, at least one, in the same namespace.
     pub(super) fn covers_groups_of(&self, other: &Self) -> bool {
         let mut groups = other.filters.iter().filter(|filter| is_shared(filter)).peekable();
-        (&self.broker, self.family.split('/').next()) == (&other.broker, other.family.split('/').next())
+        let is_same_namespace = self.family.split('/').next() == other.family.split('/').next();
+        self.broker == other.broker
+            && is_same_namespace
             && groups.peek().is_some()
             && groups.all(|filter| self.filters.contains(filter))
     }

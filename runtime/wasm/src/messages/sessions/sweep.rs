@@ -31,15 +31,22 @@ impl Sessions {
         let names: Vec<_> = self.state.lock().slots.keys().cloned().collect();
         for name in names {
             let mut state = self.state.lock();
-            let is_orphan = state.slots.get(&name).is_some_and(|slot| state.is_orphan(slot));
-            let Some(slot) = state.slots.get_mut(&name).filter(|_| is_orphan) else { continue };
+            if !state.slots.get(&name).is_some_and(|slot| state.is_orphan(slot)) {
+                continue;
+            }
+            let Some(slot) = state.slots.get_mut(&name) else { continue };
             slot.record.idle_hours = slot.record.idle_hours.saturating_add(1);
-            let (record, count) = (slot.record.clone(), slot.usage.messages);
-            // A node that never runs for long must count too.
-            slot.is_saved &= count == 0 && record.idle_hours % SAVE_INTERVAL != 1;
+            let record = slot.record.clone();
+            let count = slot.usage.messages;
+            // The first hour of each interval is saved, because a node that never runs for long must count too.
+            if count > 0 || record.idle_hours % SAVE_INTERVAL == 1 {
+                slot.is_saved = false;
+            }
             let claim = self.hold(&name, slot);
+            // The claim takes this lock itself.
             drop(state);
-            if let Err(error) = if count == 0 && record.has_expired() { claim.end() } else { claim.save() } {
+            let updated = if count == 0 && record.has_expired() { claim.end() } else { claim.save() };
+            if let Err(error) = updated {
                 tracing::warn!(session = name, %error, "failed to update an MQTT session without a pod");
             }
             if count > 0 && record.idle_hours % REMINDER_INTERVAL == 1 {

@@ -68,8 +68,8 @@ fn a_successor_continues_the_session_of_a_pod_that_is_gone_and_knows_its_filters
     drop(node.claim(record("alarm", "first", "old")));
     let node = Node::at(node.directory, &["first"]);
     let _second = node.claim(record("alarm", "second", "new"));
-    let (id, pod) =
-        (SandboxId("1".into()), PodRef { namespace: "".into(), name: "".into(), uid: "first".into() });
+    let id = SandboxId("1".into());
+    let pod = PodRef { namespace: "".into(), name: "".into(), uid: "first".into() };
     node.sessions.sandbox_started(&id, &pod);
     node.sessions.sandbox_stopped(&id);
     let third = node.claim(record("alarm", "third", "new")).record().unwrap();
@@ -92,7 +92,8 @@ fn a_newer_container_gets_the_session_before_the_one_that_has_yielded_it() {
     let ticket = |pod| {
         node.sessions.register(Record { client_id: "same".into(), ..record("alarm", pod, "a") }).unwrap()
     };
-    let (mut old, mut new) = (ticket("old"), ticket("new"));
+    let mut old = ticket("old");
+    let mut new = ticket("new");
     let held = old.claim().unwrap();
     new.demand();
     assert!(new.claim().is_none() && held.yielded.is_cancelled() && held.withdraw().has_waiter);
@@ -110,11 +111,12 @@ fn an_orphan_is_adopted_by_its_workload_or_by_its_group_in_the_same_namespace() 
     let stranger = node.claim(record("other", "stranger", "$share/h/a"));
     let foreign =
         node.claim(Record { family: "office/Pod/p/c".into(), ..record("", "foreign", "$share/g/a") });
-    let (sibling, member) =
-        (node.claim(record("blue", "sibling", "b")), node.claim(record("green", "member", "$share/g/a")));
+    let sibling = node.claim(record("blue", "sibling", "b"));
+    let member = node.claim(record("green", "member", "$share/g/a"));
     store(&node.claim(record("blue", "gone", "$share/g/a")), "left");
     assert!(stranger.adopt(&[]).is_none() && foreign.adopt(&[]).is_none() && sibling.adopt(&[]).is_some());
-    let (orphan, (spool, _)) = (member.adopt(&[]).unwrap(), Spool::open(member.clone(), 1000).unwrap());
+    let orphan = member.adopt(&[]).unwrap();
+    let (spool, _) = Spool::open(member.clone(), 1000).unwrap();
     let (moved, result) = spool.take_over(&orphan);
     result.unwrap();
     assert_eq!(spool.load(moved[0]).unwrap().unwrap().payload, b"left");
@@ -159,7 +161,9 @@ fn a_session_and_the_node_store_no_more_than_their_limits() {
     let refusal = |claim: &Claim| claim.reserve(Usage::of_file(1)).unwrap_err().to_string();
     claims[0].set_usage(SESSION_LIMIT);
     assert!(refusal(&claims[0]).starts_with("the session's store has reached its limit of 4096 messages"));
-    claims[..4].iter().for_each(|claim| claim.set_usage(SESSION_LIMIT));
+    for claim in &claims[..4] {
+        claim.set_usage(SESSION_LIMIT);
+    }
     assert!(refusal(&claims[4]).starts_with("the node's store"));
     assert_eq!(node.sessions.state.lock().usage(), NODE_LIMIT);
 }
@@ -202,7 +206,8 @@ fn an_expired_session_keeps_messages_that_the_node_has_not_counted() {
 #[test]
 fn deleting_the_directory_of_a_session_makes_room_at_once() {
     let node = Node::new();
-    let (gone, running) = (node.claim(record("gone", "gone", "a")), node.claim(record("on", "on", "a")));
+    let gone = node.claim(record("gone", "gone", "a"));
+    let running = node.claim(record("on", "on", "a"));
     gone.set_usage(NODE_LIMIT);
     let directory = gone.directory.clone();
     drop(gone);

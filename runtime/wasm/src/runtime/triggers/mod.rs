@@ -53,7 +53,9 @@ pub(crate) async fn plan(
     if plan.triggers.is_empty() && !first.program.serves_http() {
         return Err(unused.into_iter().next().map_or(TriggerError::NoTrigger, TriggerError::Unused));
     }
-    unused.iter().for_each(|handler| first.container.account.event("UnusedHandler", &handler.to_string()));
+    for handler in &unused {
+        first.container.account.event("UnusedHandler", &handler.to_string());
+    }
     Ok(plan.triggers)
 }
 
@@ -63,16 +65,17 @@ impl Plan {
         &mut self,
         component: &Arc<Instantiator>,
     ) -> Result<Vec<UnusedHandler>, TriggerError> {
-        let (export, has_cron) =
-            (MessageExport::of_module(component), trigger::exports(component, CRON_EXPORT));
+        let export = MessageExport::of_module(component);
+        let has_cron = trigger::exports(component, CRON_EXPORT);
         let own = Variables(&component.container.config.env);
         // The files of an HTTP handler are not created before its first request.
         if export.is_none() && !has_cron && messages::filters(own).is_empty() && own.get(SCHEDULE).is_none() {
             return Ok(Vec::new());
         }
-        let (launch, mut unused) = (component.launch().await?, Vec::new());
-        let (variables, callee) =
-            (Variables(launch.environment()), self.callee(component, "the module".to_owned()));
+        let launch = component.launch().await?;
+        let mut unused = Vec::new();
+        let variables = Variables(launch.environment());
+        let callee = self.callee(component, "the module".to_owned());
         let filters = messages::filters(variables);
         if !filters.is_empty() {
             let broker = Broker::of_container(variables, &application::Broker::default())?;
@@ -105,7 +108,8 @@ impl Plan {
         }
         for (index, subscription) in application.subscriptions.iter().enumerate() {
             let (component, id) = find(subscription.component)?;
-            let (launch, named) = (component.launch().await?, application.broker.clone().unwrap_or_default());
+            let launch = component.launch().await?;
+            let named = application.broker.clone().unwrap_or_default();
             let [address, username, password, keep_alive] =
                 resolve(&launch, [named.address, named.username, named.password, named.keep_alive]).await?;
             let [filter, qos] =
@@ -128,7 +132,7 @@ impl Plan {
         }
         let own = Variables(components.first().map_or(&[], |first| &first.container.config.env));
         let is_misplaced = !messages::filters(own).is_empty() || own.get(SCHEDULE).is_some();
-        Ok(is_misplaced.then_some(UnusedHandler::IgnoredVariables).into_iter().collect())
+        if is_misplaced { Ok(vec![UnusedHandler::IgnoredVariables]) } else { Ok(Vec::new()) }
     }
 
     fn callee(&self, component: &Arc<Instantiator>, name: String) -> Arc<Callee> {
@@ -158,7 +162,8 @@ impl Plan {
         settings: Settings,
     ) -> Result<(), TriggerError> {
         let export = export.ok_or_else(|| TriggerError::NoMessageExport { callee: callee.name.clone() })?;
-        let (launch, sessions) = (launch.clone(), self.sessions.clone());
+        let launch = launch.clone();
+        let sessions = self.sessions.clone();
         self.triggers.push(messages::run(Shared { callee, export, launch, settings, sessions })?);
         Ok(())
     }
@@ -168,7 +173,8 @@ impl Plan {
         component: &'a Instantiator,
         spin_trigger: Option<(&'a str, &'a str)>,
     ) -> Client<'a> {
-        let (config, pod) = (&component.container.config, component.container.record().pod().clone());
+        let config = &component.container.config;
+        let pod = component.container.record().pod().clone();
         let is_inherited = self.sessions.is_inherited(&pod);
         Client { pod, owner: config.owner.as_ref(), is_inherited, container: &config.name, spin_trigger }
     }
