@@ -1,7 +1,8 @@
 //! Gateway API as the nodes see it.
 //!
 //! A controller reads GatewayClasses, Gateways and HTTPRoutes and publishes one [`Table`] in a ConfigMap, from which all
-//! nodes serve. So nodes need not watch Gateway API's kinds, which a cluster may not have.
+//! nodes serve. So nodes need not watch Gateway API's kinds, which a cluster may not have. Each rule names its sites,
+//! and the API server gives each node only its part of the table.
 
 use std::collections::BTreeMap;
 

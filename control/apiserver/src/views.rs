@@ -6,6 +6,9 @@
 //!
 //! A list request may have the [`digest`]s of the client's objects as its body, with the content type [`HELD`]. Each item
 //! with one of these digests is replaced by the digest's position in the body.
+//!
+//! A view is part of a selection. A server keeps no state for a node beyond the watch itself, so any server can respond
+//! after any outage. `docs/link-traffic.md` has the details.
 
 use std::collections::HashMap;
 use std::sync::Arc;

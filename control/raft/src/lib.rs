@@ -4,6 +4,10 @@
 //! (`forward`), through the log ([`log`]: one writer, one sync for all that wait) and the members
 //! (`network`, `server`) into the state machine (`machine`), which answers. One voter runs the
 //! same code without a network.
+//!
+//! openraft provides only the consensus, and its types stay inside this crate. A sole member elects itself at once, and
+//! syncs once for each put. Time and random numbers come from the async runtime alone, and disk and network from
+//! traits, so a run of a cluster in `tests/sim` is a function of its seed.
 
 mod alone;
 mod config;

@@ -4,7 +4,8 @@
 //! [`sampan_store::Machine::lacks`]. It then refuses requests for them, and asks the other members for a
 //! copy that is at least as new as that entry. Where the leader itself has none, and every other member
 //! has none either or does not answer for long enough, the leader resets these keys by a command: from
-//! then on all members have the same state again, without any such key.
+//! then on all members have the same state again, without any such key. The leader waits two seconds for answers. No
+//! member has the keys after a power cut, for example.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,8 @@
 //! Which platform images and runtime classes are for (WebAssembly or Linux containers), and which nodes run Linux
 //! containers besides WebAssembly. Part of the cache; no I/O.
+//!
+//! Users need not set labels for this. The platform follows from the images that nodes hold, and from registries, which
+//! the server's process queries for the scheduler through the trait `LookUp`.
 
 use std::collections::HashMap;
 

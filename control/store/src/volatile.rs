@@ -5,6 +5,11 @@
 //! and got placeholders, lacks some of it up to an entry of the log. It refuses to read or watch these
 //! keys until it has a copy from another member that is at least as new as that entry, or until the
 //! group resets the keys as no member is known to have them all ([`crate::Command::Lost`]).
+//!
+//! Node leases and events are such keys, with the same revisions and watches as all others. The log gives every member
+//! their changes in the same order; the placeholder on the disk keeps an entry's position and term. The leader proposes
+//! a transaction's effects, so that a member that lacks contents cannot reach a different state. Such a member goes on
+//! serving all other keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,6 +4,8 @@
 //! The node sends the lease's period, and closes the stream when its kubelet stops working. The server writes the lease
 //! through the API as that node, which needs a quorum. It confirms the first renewal, and closes the stream when one
 //! fails; then the kubelet renews or creates the lease itself.
+//!
+//! Only the side that dialled sends keep-alives, and a server leaves the idle timeout to it.
 
 use std::time::Duration;
 

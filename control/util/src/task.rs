@@ -1,4 +1,8 @@
 //! Starts tasks.
+//!
+//! Generic and `async` code is compiled again for each type, and in each crate that uses it. So wherever many types
+//! meet one large piece of code, they are boxed first: tasks here, and likewise watches, work queues and the types of
+//! hyper.
 
 use futures::FutureExt as _;
 use tokio::task::JoinHandle;

@@ -1,5 +1,6 @@
 //! The parts that a build may leave out. Their code is compiled in every build; behind a constant that is false the
 //! compiler and the linker drop it. A future behind such a constant must be boxed, or the code that resumes it stays.
+//! So no combination of Cargo features has code that the others do not check.
 
 use crate::error::CommandError;
 

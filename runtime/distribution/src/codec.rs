@@ -2,7 +2,7 @@
 //!
 //! The file is cut into segments, and each becomes one frame behind its length. A segment's prefix is the region of the
 //! base around the same relative position. So both ends need a fixed amount of memory, whatever the file's size. The
-//! sizes of segments and regions are part of the wire format.
+//! sizes of segments and regions are part of the wire format. A segment has 4 MiB, and a region 8 MiB.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};

@@ -4,6 +4,9 @@
 //! have it; the stream then gives access to the parts of that one thing, and to nothing else. Each part is compressed,
 //! against an earlier version if the node proves that it has one, and is requested in chunks that fit the link. A server
 //! is itself a client of the other servers.
+//!
+//! The proof, for a base and for a module to compile, is a digest over the request and their content. The node stores
+//! the server's entry of the index as it is, and never reads a module into memory.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod client;

@@ -1,4 +1,4 @@
-//! Ingresses: requests from outside reach services by their hosts and paths.
+//! Ingresses: requests from outside reach services by their hosts and paths, through any node.
 //!
 //! A pure table ([`Routes`]) says which rule a request is for; it is rebuilt when an ingress or a class changes.
 //! Below it lies a thin proxy: sockets on the machine's own addresses ([`listen`]), clients' connections

@@ -4,7 +4,7 @@
 //! [`LinuxRuntime`] and [`LinuxImages`] implement the kubelet's interfaces with that runtime's socket; [`CompositeRuntime`] and
 //! [`CompositeImages`] combine them with the WebAssembly runtime, so that each container runs where its image fits. The
 //! runtime is a separate program: every call has a time limit, it may be stopped for a while, and pods of other users
-//! are ignored.
+//! are ignored: only containers with this node's label are touched.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod calls;

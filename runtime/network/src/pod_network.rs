@@ -1,4 +1,6 @@
 //! The pod network of a running node: its range and the addresses in use.
+//!
+//! With dual stack, a pod's two addresses have the same offset in the node's two ranges, so there is one allocator.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

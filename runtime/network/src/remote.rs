@@ -3,6 +3,9 @@
 //! A pod's address may be valid on the pod's own node only (in a rootless cluster every
 //! node has the same loopback addresses), so a destination always consists of a node and an address.
 //! Endpoints of this node, and those without a node, are dialled directly and do not use this interface.
+//!
+//! The proxy uses streams, directly between the machines or through a server. Pods themselves reach other nodes by
+//! packets.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -2,7 +2,7 @@
 //!
 //! Forwarding a request is four short system calls. A runtime that moves tasks between threads adds calls that
 //! wake them, so each of these threads is an event loop of its own, and a connection stays on one. There is one for
-//! each core. Traffic and the control plane do not wait for each other's tasks either.
+//! each core, at most eight. Traffic and the control plane do not wait for each other's tasks either.
 
 use std::io;
 use std::sync::OnceLock;

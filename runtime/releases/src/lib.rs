@@ -10,6 +10,9 @@
 //! the same steps with a status of its own. A [`Guard`] on each of its nodes goes back if the link fails meanwhile.
 //!
 //! Waves, the view of sites and calls to nodes know nothing of bundles, and are in [`sampan_rollout`].
+//!
+//! The definition of the kind `Release` is embedded in the API server, not stored. Nodes do not read Releases: the
+//! leader calls them, and they download files by digest.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod api;

@@ -1,5 +1,6 @@
 //! The memory of releases. The steps work on parsed manifests, so each record is measured and leased before it is parsed,
-//! and an update begins only if the machine has room for all that it holds at one time.
+//! and an update begins only if the machine has room for all that it holds at one time. A bundle that does not fit gets
+//! no record; the status keeps the reason, and the first step rejects it.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! What a SiteRelease does differently from a Release: it sees only its site's nodes, has its site's time zone, and puts
-//! its objects into its site's namespace.
+//! its objects into its site's namespace. Its applier refuses everything outside that namespace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Reads the content of stubs from the store, for as long as a response needs it.
+//! Reads the content of stubs from the store, for as long as a response needs it. It reads at the stub's revision.
 
 use std::sync::Arc;
 

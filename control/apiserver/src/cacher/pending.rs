@@ -1,5 +1,5 @@
 //! Objects that this server is writing. When the store reports the write, the cache takes the object from here and
-//! need not parse it again.
+//! need not parse it again. So a write encodes its object once, for the store and the cache.
 
 use std::collections::HashMap;
 

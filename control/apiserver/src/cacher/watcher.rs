@@ -1,4 +1,4 @@
-//! Watchers, and the events that each of them gets.
+//! Watchers, and the events that each of them gets. Watchers with equal selections share each event.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;

@@ -3,6 +3,10 @@
 //! The listener admits each connection as a [`Client`], and the filters open an [`Account`] for each request. `cost`
 //! estimates what a request will need, and `outgoing` keeps its leases until the response has been sent. When memory is
 //! short, the connections of clients that have stalled are closed first.
+//!
+//! The size of a body's tree is estimated before it is decoded, and lists and OpenAPI documents are written piece by
+//! piece. Components, nodes, deletions and the making of an OpenAPI document are never refused: without a lease they go
+//! on one at a time.
 
 mod account;
 mod client;

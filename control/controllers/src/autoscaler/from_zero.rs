@@ -1,6 +1,6 @@
 //! Starts the first pod of targets that have none while there are no requests: the services of such a target are
 //! marked, so that nodes hold the connections of clients and report in an event that a client waits; then the target
-//! gets its first pod at once.
+//! gets its first pod at once. The event is on the Service. Nodes and the leader need no other channel for this.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

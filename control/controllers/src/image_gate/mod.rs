@@ -2,7 +2,7 @@
 //!
 //! Flow: the controller of a workload names the pods that its update would stop → [`plan`] (pure) → an annotation of each
 //! pod asks its node for the images → the node's result is a condition of the pod. The controller leaves the pods alone
-//! that are [`Waiting`].
+//! that are [`Waiting`]. The annotation also entitles the node to the images.
 
 mod plan;
 

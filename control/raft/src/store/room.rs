@@ -2,6 +2,12 @@
 //!
 //! On a read-only device a sole member keeps volatile keys and reproducible transactions in memory. It cannot record the
 //! revisions that it gives them, so every start on a writable device skips as many as they may have used.
+//!
+//! A transaction is reproducible if the same process makes it again at each start, as it does with its node's statuses
+//! and with endpoints. Other clients only get renewals of leases acknowledged. The member never writes to the device
+//! again before a restart.
+//!
+//! For a full device the log keeps a spare segment, which only deletions and statuses may use up.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};

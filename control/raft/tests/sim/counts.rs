@@ -1,4 +1,5 @@
-//! What happened in a run, counted: many runs together show that nothing was left out.
+//! What happened in a run, counted: many runs together show that nothing was left out. They fail if a kind of fault
+//! never occurred.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

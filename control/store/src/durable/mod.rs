@@ -4,6 +4,9 @@
 //! orders commands, and applied to an overlay in memory, which answers. The checkpoint thread
 //! ([`checkpointer`]) brings full generations of the overlay into the tables; the log is needed
 //! only for what is not there yet. Applying is deterministic.
+//!
+//! A generation has a few MiB, and is written in one transaction of redb together with the position that was applied. A
+//! commit for each put would write ten times as much to flash.
 
 mod checkpointer;
 mod config;

@@ -2,7 +2,8 @@
 //!
 //! A frame is `length (u32) | checksum (u32) | payload`. The checksum runs on from the frame
 //! before (the first one's from the segment's number), so neither a recycled segment's old
-//! frames nor leftovers of a failed write behind the present end can pass for the log's.
+//! frames nor leftovers of a failed write behind the present end can pass for the log's. Each write begins with a mark,
+//! which proves that all before it was durable.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,9 @@
 //! Selects between the two sides of each crate's `system` module.
 //!
 //! The Linux side uses what only that kernel has. The portable side uses what Linux and macOS have in common, and no
-//! address but 127.0.0.1. It is compiled for every system, so that it can be run and tested on Linux.
+//! address but 127.0.0.1. It is compiled for every system, so that it can be run and tested on Linux. There,
+//! `SAMPAN_PORTABLE=1` selects it, so one build tests both sides. It is a node without privileges, whose pods and
+//! services have loopback addresses.
 
 #[cfg(target_os = "linux")]
 mod linux;

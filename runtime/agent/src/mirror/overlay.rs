@@ -1,5 +1,8 @@
 //! What the node itself has changed and the servers do not have yet. It lies over their objects: the node's components
 //! and local clients see both as one. No I/O, no clock.
+//!
+//! It has statuses, deletions, new pods and events. Once the node has acted in a namespace, it *withholds* the servers'
+//! new pods there, which are their attempts at the same work.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,5 +1,6 @@
 //! Reads and changes the overlay, and keeps it in a file of its own. That file is small, so a node that runs a Job each
-//! minute without a server does not write the whole mirror as often.
+//! minute without a server does not write the whole mirror as often. The file is written before the kubelet is told of
+//! a new pod.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! [`Notes`]: the notes that this node posts and those of its neighbours, and their format on a stream.
 //!
 //! Each message has all of a node's notes, so a reader never sees half of a change, and needs no history.
+//!
+//! A note is the latest value of a topic, and is kept in memory only.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

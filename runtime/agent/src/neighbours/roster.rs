@@ -1,4 +1,7 @@
 //! [`Neighbour`]: where another node of the site may be, and whether it counts as present. Pure.
+//!
+//! A neighbour is *heard* (what it states overrides the servers), *silent* (its endpoints are not ready), or *unknown*
+//! (what the servers state holds).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -3,7 +3,8 @@
 //! There are one or more links ([`link`]) to each node with which packets are exchanged: over a direct connection, if
 //! the machines can reach each other, or by way of the servers. One task per such node ([`peer`]) opens the links,
 //! tests with probes whether the other node still responds, and sends packets over the best link that works. The task
-//! ends when no packets were sent or received for a while. Either node may open a link, and both use it.
+//! ends when no packets were sent or received for a while. Either node may open a link, and both use it. A direct
+//! connection is one of QUIC, on which packets are datagrams. The servers relay them as messages on a stream.
 
 mod link;
 mod peer;

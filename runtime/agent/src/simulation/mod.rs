@@ -3,6 +3,9 @@
 //!
 //! The story follows from a seed; time is simulated. `SIM_SEEDS=100` runs so many seeds, `SIM_SEED=n` replays one. Odd
 //! seeds have two machines.
+//!
+//! The API server, the controllers, the mirror and the stand-in are the real ones. `.ci/deep offline` makes the same
+//! comparison with processes.
 
 mod clock;
 mod machine;

@@ -1,5 +1,6 @@
 //! Decides for each delegated workload whenever something changes. Without a server the decision is carried out. With one
-//! it only shows whether the servers leave work undone, which is a reason to ask whether they are still there.
+//! it only shows whether the servers leave work undone, which is a reason to ask whether they are still there. So an
+//! idle link needs no traffic to find that out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -3,6 +3,9 @@
 //! Each machine tells its neighbours its [`Claims`], and all rank them in the same way: the machine that has the address
 //! keeps it, and otherwise the one that the servers named gets it. Machines that are not heard cannot be ranked, so the LAN
 //! is asked whether one of them has the address.
+//!
+//! Claims are no consensus, so the LAN has the last word: a node probes by ARP or NDP before it takes an address, and
+//! while it does not hear every neighbour.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,4 +1,6 @@
 //! [`Nodes`]: the range of pod addresses that each node has, and how to connect to the node. Pure.
+//!
+//! A node's ranges are in its Node object. If two nodes claim the same range, it belongs to the older node.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};

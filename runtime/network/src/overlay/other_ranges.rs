@@ -1,7 +1,9 @@
 //! The cluster's pod ranges other than the one of which this node has a part.
 //!
 //! A node uses such a range, and routes it, only once it knows a node in it, so that the machine's own networks lose as
-//! few addresses as possible. Nodes write their pod CIDRs themselves, so the servers' list says which ranges are the cluster's.
+//! few addresses as possible. Nodes write their pod CIDRs themselves, so the servers' list says which ranges are the
+//! cluster's. That list is a `ConfigMap`, which a node reads when it first sees a node outside its own range. So a
+//! small cluster takes one /16, and a large one grows without restarts.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,5 +1,9 @@
 //! A stateful filter for the packets that come from a site other than this node's own. It accepts those for endpoints of
 //! shared Services, and replies to what this node's pods have sent. The time is an argument.
+//!
+//! The boundaries of sites are enforced where the sender has no say: a node checks what reaches it directly, and a
+//! server the streams that it relays. The filter is stateful so that central pods get their replies. Between two sites
+//! there are only streams.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;

@@ -5,6 +5,10 @@
 //! directly, and both check open connections again when the table has changed ([`Policies::until_forbidden`]). The
 //! rules of both ends are checked where a connection begins, because a pod's node does not always see for which pod of another
 //! node it is. A machine is exempt only from the policies of its own pods. Pods and namespaces are only watched while there is a policy.
+//!
+//! Nodes read all pods in the view `podaddresses`. The proxy forwards nothing before the policies have been read.
+//! Whatever forwards for a client (proxy, ingress, host ports) checks first, because the pod then sees its own node,
+//! which is exempt. The model in `proxy/access_tests.rs` judges these decisions.
 
 pub mod guard;
 mod neighbours;

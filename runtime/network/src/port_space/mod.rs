@@ -3,7 +3,8 @@
 //! A program that listens on the wildcard address has its port on every local address, also on those of pods and
 //! services. So their sockets do not bind their public ports, but substitutes that nothing else uses ([`pairs`]), and
 //! the kernel swaps the two numbers in each packet ([`rules`]). That needs neither a network namespace nor connection
-//! tracking. Clients, firewalls and network policies see only the public ports.
+//! tracking. Clients, firewalls and network policies see only the public ports. A network namespace would need
+//! `CAP_SYS_ADMIN`, and would put WebAssembly pods behind a firewall's forward policy.
 
 mod pairs;
 mod rules;

@@ -4,6 +4,9 @@
 //! returns which of them were opened and closed by each change. [`ServicePort::choose`] picks endpoints;
 //! the time is an argument. The proxy and the pods' runtime read the table; nothing here
 //! opens a socket. The slices come from [`Slices`], where nodes' statements about their own pods override the servers'.
+//!
+//! A deleted pod is removed from the endpoints first and serves for a moment longer, so that no request is lost in
+//! between.
 
 mod build;
 mod cached;

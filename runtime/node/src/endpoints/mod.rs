@@ -1,6 +1,9 @@
 //! A node is the authority for the endpoints of its own pods, with or without a server, and so is each neighbour at its site
 //! that it hears. This task computes those endpoints ([`plan`]), hands them to the node's [`Slices`], and states the node's
 //! own pods to its neighbours. It never writes to the API.
+//!
+//! The kubelet publishes a summary of each pod from its own state. A neighbour's summaries go through the same plan, so
+//! the neighbour needs no knowledge of a Service to serve it.
 
 mod plan;
 

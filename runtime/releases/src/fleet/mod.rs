@@ -2,6 +2,10 @@
 //!
 //! Each site that can be reached has a task with the ordinary worker of a Release. A site that is offline has none, so it
 //! costs nothing, and its trial goes on when it returns as after a change of the leader.
+//!
+//! The Release only assigns revisions: the good one, and the one in the waves as a candidate. A site at its data cap
+//! prepares the candidate early, and switches only when a wave admits it. Sites share a fixed number of permits to
+//! work. Before a site's trial ends, the leader calls its nodes, because their statuses outlast their links.
 
 mod decide;
 mod shared;

@@ -3,6 +3,10 @@
 //!
 //! The previous version is a checkpoint of the node's stand-in, taken before the switch. The machines of a site tell each
 //! other their verdicts, so that all go back.
+//!
+//! The checkpoint has the release's objects and Delegations, and is taken when the leader calls. To go back, the guard
+//! puts them into the mirror's overlay. The node stays there, even with a server, until the leader has restored the
+//! previous version and releases it.
 
 mod judge;
 mod order;

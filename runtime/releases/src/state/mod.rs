@@ -3,6 +3,10 @@
 //! Its whole state is the object's `status`. A step is written before its work begins, and the work of every step can be
 //! repeated, so a new leader goes on where the last one was killed. Nothing that runs is touched before
 //! [`Step::Applying`]; from there on an update ends only by [`Step::Pruning`] or by [`Step::Restoring`].
+//!
+//! The clocks of trial and probation count seconds in the status while a leader watches, so they survive restarts. The
+//! date only ends a probation that a restore has brought back. Hooks are parts of steps, not steps of their own,
+//! because servers of version 0.4 must be able to read the status.
 
 mod ahead;
 mod missing;

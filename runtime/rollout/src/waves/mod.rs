@@ -3,6 +3,8 @@
 //!
 //! The verdict is derived anew each time, so a rollout that has stopped goes on when its failed members succeed or are
 //! excluded, or when the threshold is lowered.
+//!
+//! The caller stores a decision before it tells any member.
 
 mod budget;
 mod policy;

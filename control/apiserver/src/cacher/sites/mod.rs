@@ -5,7 +5,8 @@
 //! left it. A list or watch from an earlier revision is then refused as expired, so that its client lists again.
 //!
 //! While a namespace is bound, central nodes have a scope too, which keeps the sites' Ingresses and Gateways from them, and
-//! the node ports and external addresses of the sites' Services.
+//! the node ports and external addresses of the sites' Services. No history of scopes is kept. A node that moves to
+//! another site lists again, too.
 
 mod directory;
 mod filter;
