@@ -1,5 +1,7 @@
 //! `sampan/js`: runs a script from a ConfigMap, with handlers for MQTT messages, HTTP requests and schedules.
 //! docs/scripts.md is its manual.
+//!
+//! Scripts run in a command with one thread, not in a handler that the node calls, so that they keep their state.
 
 mod app;
 mod broker;

@@ -1,6 +1,8 @@
 //! The connections to the broker: one that publishes from the outbox, and one that receives commands.
 //!
 //! Both have clean sessions. Commands are subscribed with QoS 0, so that the broker delivers none twice.
+//! So no write to a device is repeated. With a write delay, the outbox stores only the readings that are not
+//! acknowledged in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -3,6 +3,12 @@
 //! Code needs no bounds checks if each linear memory has 4 GiB of address space, which takes a kernel with 47 address
 //! bits or so. With less, as on many Arm boards, memories get a smaller reservation and the code checks each access.
 //! A 32-bit process has 3 GiB or so for everything, and divides that by rules of its own.
+//!
+//! The threshold for 4 GiB is an address space of 64 TiB. Below it, a memory that outgrows its reservation is copied. A
+//! pooled memory cannot be, so there is a pool only if the machine has no room for such a copy anyway.
+//!
+//! A 32-bit build runs guests in wasmtime's interpreter. All its nodes have the same reservation, so one bytecode fits
+//! them all.
 
 use std::sync::LazyLock;
 

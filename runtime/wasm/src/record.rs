@@ -1,6 +1,9 @@
 //! The records of sandboxes and containers on disk, from which a restarted node knows
 //! what ran before. Each has one small file, which is written when the container is created and when it ends. Files
 //! are replaced atomically but not synced: after a power failure a container may be forgotten.
+//!
+//! A restart of the node ends every container. Those that ran are listed as exited (255, `Unknown`), and the kubelet
+//! restarts them as the restart policy says.
 
 use std::fs;
 use std::io;

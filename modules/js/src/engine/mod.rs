@@ -1,5 +1,8 @@
 //! One version of a script, in a QuickJS runtime of its own. The event loop starts calls and completes operations; the
 //! script responds with [`Action`]s. No mistake of a script leaves this module as anything but the error of a call.
+//!
+//! Each runtime has its own allocator and deadline. The globals of the web are JavaScript that is compiled at first
+//! use: as Rust, they would add to what a small node must compile.
 
 mod heap;
 mod host;

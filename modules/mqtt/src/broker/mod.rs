@@ -2,6 +2,9 @@
 //!
 //! The shell works in rounds. It sets the time, passes on what the sockets have received, calls [`Broker::step`], and only
 //! then writes the connections' output. So all that a round has received shares one commit of the log.
+//!
+//! There is one thread. A message is acknowledged only once the log has it or, with a write delay, all its persistent
+//! subscribers. All sessions and bridges read that one log.
 
 mod bridge;
 mod connect;

@@ -2,6 +2,9 @@
 //! ends the process before it takes more.
 //!
 //! A resource limit would not do: it counts what the allocator has mapped, which is many times what it uses.
+//!
+//! As a last resort the process's heap is a mapped file: wasmtime keeps 8 KiB for each finished function, so the
+//! toolbox would not compile beside a server in 64 MiB otherwise.
 
 use std::io::{self, Write as _};
 use std::path::Path;

@@ -8,6 +8,8 @@
 //!   the guest sleeps until the debt is repaid;
 //! - in any case the guests take turns by weight (deficit round robin, see [`FairScheduler`]), so that a
 //!   hundred busy guests share the threads in proportion to their CPU requests.
+//!
+//! A turn lasts up to 2 ms, over many yields, because giving up the thread is costly.
 
 use std::cell::Cell;
 use std::future::Future;

@@ -61,6 +61,11 @@ pub(crate) struct OutOfMemory(pub String);
 #[error("the instance was ended because there is not enough memory for so many concurrent requests")]
 pub(crate) struct Overloaded;
 
+/// Whether an instance has failed for want of room, which says nothing about its input.
+pub(crate) fn is_overload(error: &wasmtime::Error) -> bool {
+    error.is::<Overloaded>() || error.is::<wasmtime::PoolConcurrencyLimitError>()
+}
+
 /// What a container is short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Shortage {

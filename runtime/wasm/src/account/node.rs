@@ -1,5 +1,8 @@
 //! The account of all guests together: it keeps them within the node's budget, and within what the machine really has
 //! available, so that a container ends before the kernel would kill the node.
+//!
+//! Linear memories count by their size, because nothing tells when a guest touches a page. For the same reason the
+//! machine is measured again after as much CPU time of guests as could use up what was available.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};

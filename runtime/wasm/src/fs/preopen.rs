@@ -1,4 +1,6 @@
 //! The directories of a container's files on disk, from which all its paths are resolved.
+//!
+//! A mount's path is resolved when its container is created, and opened without following links from then on.
 
 use std::fs;
 use std::io;

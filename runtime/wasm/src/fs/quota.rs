@@ -5,6 +5,7 @@
 //!
 //! Nothing is stored. The volume is measured before its first growth, and again now and then and before a refusal, since
 //! Linux containers and people change it too.
+//! Nothing is stored, so a crash can leave no count wrong. The kubelet watches the volume for expansions.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, Metadata};

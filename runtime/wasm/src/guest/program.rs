@@ -1,4 +1,6 @@
 //! Images that [`crate::linker`] has linked: ready for instantiation, and shared by all containers of the image.
+//!
+//! A program of baseline code points to its optimised successor, from which all later instances are made.
 
 use std::io;
 use std::sync::{Arc, OnceLock};

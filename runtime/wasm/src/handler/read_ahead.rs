@@ -1,5 +1,6 @@
 //! Reads the beginning of a response's body while its guest still runs in the connection's task. wasmtime buffers only
 //! two writes, so the guest would otherwise need a task of its own, and its client a packet for every two writes.
+//! The task buffers the first 64 KiB.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

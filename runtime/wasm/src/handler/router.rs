@@ -1,4 +1,6 @@
 //! Passes a container's requests to its components: all to the only one, or by the routes of a Spin application.
+//!
+//! Calls among the components of an application take no connection.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -14,9 +14,9 @@ use wasmtime_wasi_http::WasiBody;
 
 use super::bodies::{self, full};
 use super::cgi;
-use super::pool::{Failure, Pool, is_overload};
+use super::pool::{Failure, Pool};
 use super::routes::RouteMatch;
-use crate::account::CpuMetered;
+use crate::account::{CpuMetered, is_overload};
 use crate::guest::instance;
 use crate::guest::program::RunMode;
 

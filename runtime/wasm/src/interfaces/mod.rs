@@ -3,6 +3,10 @@
 //!
 //! [`INTERFACES`] lists them all. One is defined when an image that imports it is linked, so that other images do not
 //! pay for it.
+//!
+//! Configuration, stores, objects and databases are files of the container, so volumes decide their content, lifetime
+//! and sharing. The SDK's clients of MQTT and Modbus are no interfaces of the node: they run in the guest, and other
+//! languages are composed with the Rust library as a component.
 
 mod blobs;
 mod config;

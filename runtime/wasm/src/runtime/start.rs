@@ -288,7 +288,11 @@ impl Inner {
             Ok(forwarded) => forwarded,
             Err(error) => return self.fail_start(id, &linked, error.into()).await,
         };
-        container.mark_running()?;
+        // The container may have been stopped meanwhile, and its ports must not stay bound then.
+        if let Err(error) = container.mark_running() {
+            forwarded.end().await;
+            return Err(error);
+        }
         self.send_event(id, &container, Transition::Started);
         if let Some(port) = container.config.ports.iter().find(|port| port.protocol == "TCP") {
             self.threads.batch().spawn(expect_listener(

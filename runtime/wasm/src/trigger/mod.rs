@@ -11,11 +11,11 @@ use futures::FutureExt as _;
 pub(crate) use sampan_mqtt_delivery::inbox::Outcome;
 use sampan_mqtt_wire::Message;
 use tokio::time::timeout;
+use wasmtime::Store;
 use wasmtime::component::{ComponentNamedList, Instance, Lift, Lower};
-use wasmtime::{PoolConcurrencyLimitError, Store};
 
 use self::status::Status;
-use crate::account::{CpuMetered, Overloaded};
+use crate::account::{CpuMetered, is_overload};
 use crate::guest::{Guest, Instantiator};
 use crate::interfaces::messaging::bindings::wasmcloud::messaging0_2_0::types as v2;
 use crate::interfaces::messaging::bindings::wasmcloud::messaging0_3_0::types as v3;
@@ -121,12 +121,11 @@ impl Callee {
 }
 
 fn trapped(error: wasmtime::Error) -> Failure {
-    let is_overload = error.is::<Overloaded>() || error.is::<PoolConcurrencyLimitError>();
     // The first line is that of the event; the log also gets the backtrace.
     let cause = error.root_cause().to_string();
     let whole = format!("{error:?}");
     let why = if error.chain().count() > 1 { format!("{cause}\n{whole}") } else { cause };
-    (if is_overload { Outcome::NoRoom } else { Outcome::Failed }, why)
+    (if is_overload(error) { Outcome::NoRoom } else { Outcome::Failed }, why)
 }
 
 async fn invoke(

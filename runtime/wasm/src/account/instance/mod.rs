@@ -332,12 +332,6 @@ impl InstanceAccount {
         self.stack_depth += growth;
         growth
     }
-
-    fn revert_growth(&mut self, error: &wasmtime::Error) {
-        tracing::debug!(error = %format!("{error:#}"), "a memory or table failed to grow");
-        let bytes = std::mem::take(&mut self.pending);
-        self.adjust(0, bytes);
-    }
 }
 
 impl Drop for InstanceAccount {
@@ -381,7 +375,9 @@ impl ResourceLimiterAsync for InstanceAccount {
     }
 
     fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.revert_growth(&error);
+        tracing::debug!(error = %format!("{error:#}"), "a memory failed to grow");
+        let bytes = std::mem::take(&mut self.pending);
+        self.adjust(0, bytes);
         Ok(())
     }
 
@@ -397,10 +393,8 @@ impl ResourceLimiterAsync for InstanceAccount {
         self.grow((desired.saturating_sub(current) as u64).saturating_mul(TABLE_ELEMENT_BYTES), 0).await
     }
 
-    fn table_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        self.revert_growth(&error);
-        Ok(())
-    }
+    // A table that was allowed to grow does, so `table_grow_failed` has nothing to refund. wasmtime also calls it without
+    // asking first, and a refund would then be that of an earlier growth.
 }
 
 /// Counts an instance as waiting for memory.

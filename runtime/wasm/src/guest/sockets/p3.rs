@@ -190,7 +190,8 @@ fn datagram_target(
         if matches!(result, Some(Ok(()))) {
             let bound = HostUdpSocket::get_local_address(&mut guest.sockets(), borrow(socket));
             if let Ok(bound) = bound {
-                after_bind(guest, named, source, Some(bound.into()), Transport::Udp);
+                // The guest has named no port of its own: that of the destination is not one that the pod serves.
+                after_bind(guest, SocketAddr::new(named.ip(), 0), source, Some(bound.into()), Transport::Udp);
             }
         }
     }

@@ -15,7 +15,7 @@ use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use wasmtime::{PoolConcurrencyLimitError, Store};
+use wasmtime::Store;
 use wasmtime_wasi_http::WasiBody;
 use wasmtime_wasi_http::handler::{ExpirationError, Proxy, ProxyPre};
 
@@ -24,7 +24,7 @@ use super::bodies::{self, BodyBudget};
 use super::exchange::{Client, Exchange};
 use super::queue::{self, Queue};
 use super::spin_v1::SpinV1;
-use crate::account::{CpuMetered, InstanceAccount, OutOfMemory, Overloaded};
+use crate::account::{CpuMetered, InstanceAccount, OutOfMemory, is_overload};
 use crate::container::{Container, Launch};
 use crate::guest::program::{HandlerPre, Program, RunMode};
 use crate::guest::{Guest, Instantiator};
@@ -243,11 +243,6 @@ impl Job {
     pub(super) fn has_client(&self) -> bool {
         !self.reply.is_canceled()
     }
-}
-
-/// Whether an instance failed only because there are too many, so that the client should try again.
-pub(super) fn is_overload(error: &wasmtime::Error) -> bool {
-    error.is::<Overloaded>() || error.is::<PoolConcurrencyLimitError>()
 }
 
 /// Whether a program's instances run without workers; see [`serial`].

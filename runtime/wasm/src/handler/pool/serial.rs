@@ -1,6 +1,7 @@
 //! Instances that serve one request at a time and do nothing in between, as those of WASI 0.2 do. They need no task:
 //! a request borrows an idle one and runs it in the connection's own task. Only a guest that waits, or uses up its
 //! turn, continues in another task.
+//! These guests run on an engine without asynchronous functions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -1,6 +1,8 @@
 //! Spin's SQLite interfaces. A database is a file of the container, so a volume decides how long it lasts.
 //!
 //! SQLite itself is a guest (`modules/sqlite`): [`session`] runs an instance of it for each connection.
+//! So neither a query nor a crafted database file reaches native code or the machine's files. The node does the
+//! locking.
 
 #[path = "../../../../../modules/sqlite/src/protocol.rs"]
 mod protocol;

@@ -3,6 +3,8 @@
 //! Each has a directory with its [`Record`] and [its messages](super::spool). One subscriber at a time holds its
 //! [`Claim`]. A session whose pod is gone is an orphan: a successor continues it, another pod of its workload or group
 //! adopts it, or, if it has no stored messages, [it expires](sweep).
+//! The record has the session's filters. The kubelet tells the runtime a pod's owner, and who succeeds a pod that ends
+//! for good.
 
 mod claim;
 mod record;

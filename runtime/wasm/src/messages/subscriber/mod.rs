@@ -8,6 +8,8 @@
 //! - [`readiness`] says how the subscriber does;
 //! - [`adoption`] empties and ends the sessions that other pods have left behind;
 //! - [`stop`] decides what becomes of the session at the end.
+//!
+//! The connection is read on while a call waits for the broker.
 
 mod adoption;
 mod readiness;
