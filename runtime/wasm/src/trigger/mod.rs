@@ -125,7 +125,7 @@ fn trapped(error: wasmtime::Error) -> Failure {
     let cause = error.root_cause().to_string();
     let whole = format!("{error:?}");
     let why = if error.chain().count() > 1 { format!("{cause}\n{whole}") } else { cause };
-    (if is_overload(error) { Outcome::NoRoom } else { Outcome::Failed }, why)
+    (if is_overload(&error) { Outcome::NoRoom } else { Outcome::Failed }, why)
 }
 
 async fn invoke(

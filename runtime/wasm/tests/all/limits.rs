@@ -114,7 +114,7 @@ async fn a_table_that_fails_to_grow_takes_no_memory_off_the_account() {
                 (drop (table.grow (ref.null func) (i64.const -1)))
                 (br_if 0 (i32.lt_u (memory.size) (i32.const 512))))))"#;
     let node = Node::new();
-    let image = node.image(Flavor::CoreP1, &wat::parse_str(module).unwrap());
+    let image = node.image(Flavor::CoreP1, module);
     let (_, exit) = node.pod("127.42.62.116").await.run(limited(8, container(&image))).await;
     assert_eq!(exit.reason, "OOMKilled");
 }
