@@ -85,7 +85,9 @@ def imports(crate: Path) -> set[tuple[RustPath, RustPath]]:
                 return None
             else:
                 reexport = next((other for other in declared[module] if other.endswith(f"::{name}")), None)
-                return resolve(module, reexport) if reexport else module
+                origin = resolve(module, reexport) if reexport else None
+                # An item of another crate counts for the module that passes it on.
+                return module if origin is None else origin
         return module
 
     return {
@@ -100,6 +102,8 @@ def check_modules(crate: str, ranks: dict[RustPath, int]) -> Iterator[str]:
     """Finds cycles in a crate, and imports against `ranks`: the rows of those of its modules that are layers."""
     graph: dict[RustPath, set[RustPath]] = defaultdict(set)
     for source, target in sorted(imports(ROOT / crate)):
+        if crate in FULLY_LAYERED and source and not target:
+            yield f"{crate}: {'::'.join(source)} imports from the crate's root, which has items of all layers"
         # An import counts for the two ancestors that have the same parent. A module and its own parts are one unit.
         depth = next((at + 1 for at, (one, other) in enumerate(zip(source, target)) if one != other), None)
         if depth is None:

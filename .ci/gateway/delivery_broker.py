@@ -203,7 +203,7 @@ class Connection:
             self.fill_window()
 
     def receive(self, fields: Fields) -> None:
-        _, topic, *suffix = fields.string().split("/")
+        direction, topic, *suffix = fields.string().split("/")
         packet_id = fields.take(2)
         fields.skip_properties(self.version)
         response = self.broker.respond(topic)
@@ -212,7 +212,12 @@ class Connection:
             arrivals = self.broker.arrivals[topic]
             # See `Broker.payload` for where the number is.
             text = suffix[0] if suffix else fields.rest.decode()
-            arrivals.append((int(text) if text.isdigit() else len(arrivals), self))
+            if self.broker.subject == "handler" and topic == REJECTED:
+                text = str(len(arrivals))
+            if direction == "out" and text.isdigit():
+                arrivals.append((int(text), self))
+            else:
+                self.broker.violations.append(f"a message arrived as {text!r} at {direction}/{topic}")
         if response == Response.CLOSE:
             self.writer.close()
         elif isinstance(response.value, int) and not self.loses_ack():

@@ -215,7 +215,7 @@ impl Inner {
                 stderr.push(crate::stdio::output::translate_newlines(format!("{text}\n").into(), terminal));
             }
             drop(outputs);
-drop(command_slot);
+            drop(command_slot);
             ended
         });
         Ok(AbortOnDropHandle::new(guest))
