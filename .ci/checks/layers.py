@@ -69,7 +69,7 @@ def imports(crate: Path) -> set[tuple[RustPath, RustPath]]:
     code: dict[RustPath, str] = {}
     for file in (crate / "src").rglob("*.rs"):
         parts = file.relative_to(crate / "src").with_suffix("").parts
-        text = file.read_text().split("#[cfg(test)]\nmod tests {")[0]
+        text = file.read_text().split("\nmod tests {")[0]
         if parts != ("main",) and "tests" not in parts:
             code[parts[:-1] if parts[-1] in ("lib", "mod") else parts] = COMMENT_OR_LITERAL.sub("", text)
     declared = {module: [path for tree in USE.findall(text) for path in expand(tree)] for module, text in code.items()}
