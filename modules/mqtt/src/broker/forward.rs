@@ -122,6 +122,10 @@ impl Broker {
                     self.reject(candidate, &rejection.why, rejection.retry_at, Loss::Invalid)
                 }
             }
+            Admission::RetryFirst => {
+                self.wake_rejected(index);
+                Offer::Blocked
+            }
             Admission::Wait => Offer::Blocked,
         };
         if let Some(time) = self.bridges.get(index).and_then(|link| link.sender.paced_until()) {
@@ -277,6 +281,17 @@ impl Broker {
         }
     }
 
+    /// Makes the bridge offer its rejected messages again, and then its others.
+    fn wake_rejected(&mut self, index: usize) {
+        let Some(link) = self.bridges.get(index) else { return };
+        self.ready.insert(link.session);
+        if let Some(queue) = self.state.queues.get_mut(&link.rejected) {
+            for taken in &mut queue.taken {
+                taken.not_before = Duration::ZERO;
+            }
+        }
+    }
+
     /// Tells the sender of a PUBACK, PUBREC or PUBCOMP, and returns whether the message is to be offered again.
     pub(super) fn bridge_acknowledged(&mut self, index: usize, kind: u8, packet: u16, reason: u8) -> bool {
         let now = self.state.now;
@@ -285,10 +300,8 @@ impl Broker {
         if let Response::Refused(_) = response {
             link.sender.pause_until(now + REFUSAL_PAUSE);
         }
-        if response == Response::Recovered
-            && let Some(queue) = self.state.queues.get_mut(&link.rejected)
-        {
-            queue.taken.iter_mut().for_each(|taken| taken.not_before = Duration::ZERO);
+        if response == Response::Recovered {
+            self.wake_rejected(index);
         }
         let is_refused = matches!(response, Response::Refused(_) | Response::Rejected);
         if is_refused && let Some(bridge) = self.config.bridges.get(index) {

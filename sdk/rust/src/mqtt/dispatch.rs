@@ -309,7 +309,7 @@ impl Dispatch {
                     return Ok(Offer::Blocked);
                 }
             }
-            Admission::Send | Admission::NeedsProbe(_) => {}
+            Admission::Send | Admission::NeedsProbe(_) | Admission::RetryFirst => {}
         }
         if let Some(flight) = self.flights.get_mut(index) {
             flight.stage = if message.qos == Qos::AtMostOnce { Stage::Written } else { Stage::Sent };

@@ -405,3 +405,16 @@ fn the_limit_of_a_queue_applies_to_rejected_messages_apart_from_the_others() {
     }
     assert_eq!((lab.metric("backlog_messages"), lab.dropped("queue_limit")), (10, 17));
 }
+
+#[test]
+fn a_new_message_of_a_topic_that_is_permitted_again_follows_those_that_were_set_aside() {
+    for count in [1, 5] {
+        let mut lab = bridged("", 0);
+        publish_all(&mut lab, 0..count + 2, |number| if number < 2 { "t/good" } else { "t/state" });
+        publish_all(&mut lab, 100..102, |_| "t/good");
+        serve(&mut lab, Duration::from_hours(1), |message| message.topic == "site/state");
+        publish_all(&mut lab, 200..201, |_| "t/state");
+        let taken: Vec<_> = serve(&mut lab, 10 * SECOND, |_| false).iter().map(number_of).collect();
+        assert_eq!(taken, (2..count + 2).chain([200]).collect::<Vec<_>>());
+    }
+}

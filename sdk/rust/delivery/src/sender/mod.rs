@@ -47,6 +47,8 @@ pub enum Admission {
     Send,
     /// Send nothing now.
     Wait,
+    /// Offer the messages that were rejected before now, and then this one again. Only [`Rejected::Retried`] gets it.
+    RetryFirst,
     /// Pass the later messages from this key on to [`Sender::choose_probe`].
     NeedsProbe(u64),
     /// Send a copy of the later message with this key in its place, and call [`Sender::sent_probe`].
@@ -240,6 +242,9 @@ impl Sender {
         if now < retry_at {
             let why = "the broker has rejected the last messages of its topic".to_owned();
             return Admission::Rejected(Rejection { cause: Cause::Barred, why, retry_at });
+        }
+        if self.policy.rejected == Rejected::Retried && self.topics.yields_to_rejected(message, now) {
+            return Admission::RetryFirst;
         }
         if !self.may_send(now) || (self.goes_alone(message) && !self.flights.is_empty()) {
             return Admission::Wait;

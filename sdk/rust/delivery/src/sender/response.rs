@@ -105,10 +105,10 @@ impl Sender {
         self.pace.acknowledged(&self.policy, now);
         // The broker takes what it has failed at, so the trouble was its own.
         let is_acquitted = self.trial(key).is_some_and(Trial::has_failed_often);
-        let ends_bar = self.topics.taken(&flight.message);
+        let has_topic_recovered = self.topics.taken(&flight.message);
         self.ahead.clear();
         self.withdraw(key);
-        if is_acquitted || ends_bar { Response::Recovered } else { Response::Taken }
+        if is_acquitted || has_topic_recovered { Response::Recovered } else { Response::Taken }
     }
 
     fn refused(&mut self, flight: &Flight, reason_code: u8, why: String, now: Duration) -> Response {

@@ -13,6 +13,8 @@ use crate::doubled;
 /// The first pause of a topic, and the least time between two attempts that each cost a connection.
 const FIRST_PAUSE: Duration = Duration::from_secs(30);
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_mins(15);
+/// A failure within this time shows that the rejected messages of a topic would still fail.
+const RECENT: Duration = Duration::from_secs(2);
 const MAX_TOPICS: usize = 256;
 
 /// What a rejection has cost.
@@ -49,6 +51,10 @@ struct Topic {
     second_chance: Option<u64>,
     /// The key of the last message that has had that attempt.
     last_chance: u64,
+    failed_at: Duration,
+    /// The last new message that has waited for a rejected one, and whether that attempt is still to come.
+    yielded: Option<u64>,
+    is_urgent: bool,
 }
 
 impl Topic {
@@ -78,7 +84,9 @@ impl Topics {
             let is_barred = topic.is_barred() && message.bytes >= topic.smallest;
             return if is_barred { topic.test_at } else { Duration::ZERO };
         }
-        if topic.second_chance.is_some_and(|key| message.key > key) {
+        if topic.is_urgent {
+            Duration::ZERO
+        } else if topic.second_chance.is_some_and(|key| message.key > key) {
             self.retry_at
         } else if !topic.is_working {
             topic.retry_at.max(self.retry_at)
@@ -89,6 +97,19 @@ impl Topics {
             // Single messages of it are bad. Each has its own pause, so that none keeps the others from their turn.
             self.retry_at
         }
+    }
+
+    /// Whether the rejected messages of a topic get an attempt before this new one, whatever their pause. If the broker has
+    /// come to permit the topic, they would otherwise follow it, and leave the topic with an old value.
+    pub(super) fn yields_to_rejected(&mut self, message: &Outline, now: Duration) -> bool {
+        let Some(topic) = self.known.get_mut(&message.topic) else { return false };
+        let has_yielded = topic.yielded == Some(message.key);
+        if message.was_rejected || topic.is_working || has_yielded || now < topic.failed_at + RECENT {
+            return false;
+        }
+        topic.yielded = Some(message.key);
+        topic.is_urgent = true;
+        true
     }
 
     fn entry(&mut self, topic: u64) -> &mut Topic {
@@ -116,12 +137,14 @@ impl Topics {
             Cost::Packet => now + FIRST_PAUSE,
             Cost::Connection => now + doubled(FIRST_PAUSE, topic.pauses, longest_pause),
         };
-        // An old and a new message may both be tried after one pause, which doubles only once.
-        if topic.retry_at <= now && (message.was_rejected || topic.streak > 0) {
+        let is_first_of_pause = topic.retry_at <= now || topic.is_urgent;
+        // Several messages may be tried after one pause, which doubles only once.
+        if is_first_of_pause && (message.was_rejected || topic.streak > 0) {
             topic.pauses = topic.pauses.saturating_add(1);
         }
-        let is_first_of_pause = topic.retry_at <= now;
         topic.retry_at = until;
+        topic.failed_at = now;
+        topic.is_urgent = false;
         if message.was_rejected {
             if !is_first_of_pause {
                 topic.second_chance = None;
@@ -141,7 +164,8 @@ impl Topics {
         until
     }
 
-    /// Records that the broker has taken a message. Returns whether that ends a bar.
+    /// Records that the broker has taken a message. Returns whether the others of its topic that were set aside are worth
+    /// sending now.
     pub(super) fn taken(&mut self, message: &Outline) -> bool {
         if !self.is_failing(message) {
             return false;
@@ -149,8 +173,9 @@ impl Topics {
         let topic = self.entry(message.topic);
         let was_barred = topic.is_barred();
         let recoveries = topic.recoveries + u32::from(was_barred);
-        let retry_at = if was_barred || message.was_rejected { Duration::ZERO } else { topic.retry_at };
+        let has_recovered = was_barred || message.was_rejected;
+        let retry_at = if has_recovered { Duration::ZERO } else { topic.retry_at };
         *topic = Topic { is_working: true, recoveries, retry_at, ..Topic::default() };
-        was_barred
+        has_recovered
     }
 }
