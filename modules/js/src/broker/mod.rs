@@ -32,6 +32,8 @@ pub const WINDOW: NonZeroU16 = NonZeroU16::new(1024).unwrap();
 const BATCH: usize = 64;
 /// The most filters of earlier versions that are remembered.
 const MAX_DROPPED: usize = 64;
+/// So many rejected messages are logged one by one.
+const MAX_REPORTS: u64 = 16;
 /// The pause after the volume has failed or was full.
 const DISK_PAUSE: Duration = Duration::from_secs(5);
 /// The most bytes of the messages that are set aside.
@@ -98,13 +100,16 @@ pub struct Broker {
     /// Whether the inbox has further actions, for which the last turn had no time.
     is_behind: bool,
     /// Finished messages, each with what the broker must have before its acknowledgement.
-    finished: VecDeque<(Option<Receipt>, Delivery)>,
+    finished: VecDeque<(Receipt, Key)>,
     /// Why the last connection has ended; `None` before the first has, and while one is open.
     trouble: Option<String>,
     /// Whether a login or TLS has failed since the last connection.
     is_refused: bool,
     /// How many messages of QoS 0 found no room.
     shed: u64,
+    /// How many published messages the client has set aside, and the bytes that it had after the last event.
+    rejected: u64,
+    rejected_bytes: u64,
 }
 
 impl Broker {
@@ -122,6 +127,7 @@ impl Broker {
         if let Err(error) = client.retry_rejected() {
             warn!(target: "js", "failed to send again the messages that the broker has rejected: {error}");
         }
+        let rejected_bytes = client.rejected();
         let dropped = read_filters(&settings.filters_file).unwrap_or_else(|error| {
             error!(
                 target: "js",
@@ -157,6 +163,8 @@ impl Broker {
             trouble: None,
             is_refused: false,
             shed: 0,
+            rejected: 0,
+            rejected_bytes,
         })
     }
 
@@ -241,13 +249,23 @@ impl Broker {
             Outcome::Unsafe => return self.inbox.postpone(attempt.key, now + DISK_PAUSE),
         };
         let Attempt { topic, number, .. } = attempt;
-        let most =
-            self.settings.inbox.policy.max_attempts.map(|most| format!(" of {most}")).unwrap_or_default();
+        let most = match self.settings.inbox.policy.max_attempts {
+            Some(most) if *number <= most => format!(" of {most}"),
+            Some(_) => ", beyond the limit, since the inbox is not crowded".to_owned(),
+            None => String::new(),
+        };
         error!(target: "js", "the handler for {topic} failed (attempt {number}{most}): {why}");
         self.finish(attempt.key, inbox::Outcome::Failed, now);
     }
 
     fn finish(&mut self, key: Key, outcome: inbox::Outcome, now: Instant) {
+        if outcome == inbox::Outcome::Handled
+            && let Some(receipt) = self.receipt
+            && !self.client.is_settled(receipt)
+            && self.inbox.withhold(key)
+        {
+            self.finished.push_back((receipt, key));
+        }
         self.inbox.finish(key, outcome, now);
         self.act(now);
     }
@@ -270,7 +288,7 @@ impl Broker {
         self.is_behind = false;
         while let Some(action) = self.inbox.next_action(now) {
             match action {
-                Action::Acknowledge(_, delivery) => self.finished.push_back((self.receipt, delivery)),
+                Action::Acknowledge(_, delivery) => self.client.acknowledge(delivery),
                 Action::Store(batch) => {
                     self.set_aside(&batch, now);
                     if now.elapsed() > SPOOL_TIME {
@@ -312,13 +330,7 @@ impl Broker {
         };
         let had_failed = mem::replace(&mut self.has_spool_failed, pushed.is_err());
         match pushed {
-            Ok(file) => {
-                // These must not wait for the outbox, which a full broker may take only after them.
-                for delivery in keys.iter().filter_map(|key| self.inbox.token(*key)) {
-                    self.client.acknowledge(*delivery);
-                }
-                self.inbox.stored(keys.into_iter().map(|key| (key, file)));
-            }
+            Ok(file) => self.inbox.stored(keys.into_iter().map(|key| (key, file))),
             Err(error) => {
                 if !had_failed {
                     warn!(target: "js", "the messages of {topic} may hold up other topics: they cannot be set aside: {error}");
@@ -345,7 +357,7 @@ impl Broker {
     /// Talks to the broker until something happens, one of `others` is ready, or the time has passed.
     pub fn wait(&mut self, mut time: Duration, others: &[&Pollable]) {
         let now = Instant::now();
-        if self.finished.is_empty() && self.inbox.wants_redelivery(Origin::Own, now) {
+        if self.inbox.wants_redelivery(Origin::Own, now) {
             self.client.reconnect();
             self.inbox.disconnected(Origin::Own);
         }
@@ -370,6 +382,8 @@ impl Broker {
     fn poll(&mut self, mut time: Duration, others: &[&Pollable]) {
         for _ in 0..BATCH {
             self.acknowledge();
+            // Messages that were set aside may have returned to the outbox.
+            self.rejected_bytes = self.rejected_bytes.min(self.client.rejected());
             let Some(event) = self.client.poll_with(mem::take(&mut time), others) else { break };
             self.handle(event);
             if !self.inbox.has_room() {
@@ -399,12 +413,29 @@ impl Broker {
         }
     }
 
+    /// Acknowledges the finished messages whose results the broker has.
     fn acknowledge(&mut self) {
-        while let Some((_, delivery)) = self
-            .finished
-            .pop_front_if(|(receipt, _)| receipt.is_none_or(|receipt| self.client.is_settled(receipt)))
+        let count = self.finished.len();
+        while let Some((_, key)) = self.finished.pop_front_if(|(receipt, _)| self.client.is_settled(*receipt))
         {
-            self.client.acknowledge(delivery);
+            self.inbox.release(key);
+        }
+        if self.finished.len() < count {
+            self.act(Instant::now());
+        }
+    }
+
+    fn report_discarded(&mut self, what: &str) {
+        let rejected_bytes = self.client.rejected();
+        let is_kept = rejected_bytes > self.rejected_bytes;
+        self.rejected_bytes = rejected_bytes;
+        if !is_kept {
+            return error!(target: "js", "gave up {what}");
+        }
+        self.rejected += 1;
+        // A forbidden topic may bring thousands.
+        if self.rejected <= MAX_REPORTS || self.rejected.is_power_of_two() {
+            error!(target: "js", "set aside {what}; it is sent again at the next start, or before ({} so far)", self.rejected);
         }
     }
 
@@ -444,7 +475,7 @@ impl Broker {
             }
             Event::Disconnected(error) => {
                 self.is_refused |= is_refusal(&error);
-                self.finished.clear();
+
                 self.inbox.disconnected(Origin::Own);
                 if self.trouble.replace(error.to_string()) != self.trouble {
                     warn!(target: "js", "no connection to {address}: {error}");
@@ -456,7 +487,7 @@ impl Broker {
             }
             Event::Message(message) => self.receive(message),
             Event::Discarded(what) => {
-                error!(target: "js", "gave up {what}");
+                self.report_discarded(&what);
                 let refused =
                     self.subscriptions.iter_mut().filter(|(filter, _)| self.client.is_filter_refused(filter));
                 refused.for_each(|(_, grant)| *grant = Grant::Refused);

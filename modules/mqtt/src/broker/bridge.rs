@@ -436,7 +436,7 @@ impl Broker {
         link.failures += 1;
         earliest(&mut self.timer, link.dial_at);
         if link.last_error != why {
-            let waiting = self.log.backlog(link.session).messages;
+            let waiting = self.log.backlog(link.session).messages + self.log.backlog(link.rejected).messages;
             log::warn!(
                 "bridge {} has no connection to {peer}, and keeps {waiting} messages: {why}",
                 bridge.name

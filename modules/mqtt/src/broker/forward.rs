@@ -211,7 +211,7 @@ impl Broker {
             link.sender.withdraw(candidate.message.sequence);
         }
         // A time that has passed would make the broker spin.
-        let until = until.max(self.state.now + Duration::from_secs(1));
+        let until = if until > self.state.now { until } else { self.state.now + REFUSAL_PAUSE };
         // Nothing else may make the queue look at it again.
         earliest(&mut self.retry, until);
         self.blocked.insert(candidate.queue);
@@ -236,7 +236,7 @@ impl Broker {
         else {
             return Offer::Blocked;
         };
-        self.counters.keep_rejected(now, &bridge.name, &message.topic, why);
+        self.counters.keep_rejected(now, &bridge.name, message, why);
         let rejected = link.rejected;
         if candidate.queue == rejected {
             return self.keep(candidate, retry_at);

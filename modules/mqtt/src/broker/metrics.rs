@@ -91,14 +91,13 @@ impl Counters {
         );
     }
 
-    pub fn keep_rejected(&mut self, now: Duration, bridge: &str, topic: &str, why: &str) {
-        let cure = "permit it at the remote broker, or set sampan_bridge_drop_rejected true";
+    pub fn keep_rejected(&mut self, now: Duration, bridge: &str, message: &Message, why: &str) {
+        let what = format!("a message of {:?} with {} bytes", message.topic, message.payload.len());
+        let cure = "permit its topic and size at the remote broker, or set sampan_bridge_drop_rejected true";
         self.report(
             now,
             "rejected",
-            format_args!(
-                "bridge {bridge} sets a message of {topic:?} aside, and tries it again later: {why}; {cure}"
-            ),
+            format_args!("bridge {bridge} sets aside {what}, and tries it again later: {why}; {cure}"),
         );
     }
 

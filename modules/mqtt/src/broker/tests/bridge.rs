@@ -418,3 +418,21 @@ fn a_new_message_of_a_topic_that_is_permitted_again_follows_those_that_were_set_
         assert_eq!(taken, (2..count + 2).chain([200]).collect::<Vec<_>>());
     }
 }
+
+#[test]
+fn messages_that_are_refused_one_by_one_keep_their_order_with_those_that_were_never_sent() {
+    for pause in [Duration::ZERO, SECOND / 100, SECOND / 10] {
+        let mut lab = bridged(V5, 50);
+        let mut remote = accept(&mut lab, &[]);
+        while let Some((_, id)) = lab.message(&mut remote) {
+            lab.send(&remote, &Packet::new(kind::PUBACK, &[&id.to_be_bytes()[..], &[0x87]].concat()));
+            lab.wait(pause);
+        }
+        let mut taken = Vec::new();
+        for _ in 0..400 {
+            lab.wait(SECOND / 10);
+            taken.extend(lab.numbers(&mut remote));
+        }
+        assert_eq!(taken, up_to(50), "{pause:?}");
+    }
+}

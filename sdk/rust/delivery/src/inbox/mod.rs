@@ -16,7 +16,7 @@ mod storing;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -119,6 +119,7 @@ pub struct Inbox<T> {
     arrived: u64,
     own: Receipts<T>,
     adopted: Receipts<T>,
+    withheld: BTreeSet<Key>,
     /// The actions that follow from earlier events.
     queued: VecDeque<Action<T>>,
     store: storing::Store,
@@ -139,6 +140,7 @@ impl<T> Inbox<T> {
             arrived: 0,
             own: Receipts::new(),
             adopted: Receipts::new(),
+            withheld: BTreeSet::new(),
             queued: VecDeque::new(),
             store: storing::Store::default(),
             retry_at: None,
@@ -267,9 +269,15 @@ impl<T> Inbox<T> {
         Some(key)
     }
 
-    /// What acknowledges a message of the own session, if that is still owed.
-    pub fn token(&self, key: Key) -> Option<&T> {
-        self.own.owed.iter().find(|receipt| receipt.key == key).map(|receipt| &receipt.token)
+    /// Holds back the acknowledgement of a message that is about to be [finished](Self::finish), until [`Self::release`].
+    /// Meanwhile a redelivery is not handled again. Returns false if the broker does not wait for its call.
+    pub fn withhold(&mut self, key: Key) -> bool {
+        self.lanes.get(key).and_then(Entry::storable).is_some() && self.withheld.insert(key)
+    }
+
+    /// Lets a withheld acknowledgement go.
+    pub fn release(&mut self, key: Key) {
+        self.withheld.remove(&key);
     }
 
     /// Whether a new message of QoS 0 is dropped.
@@ -337,7 +345,9 @@ impl<T> Inbox<T> {
     }
 
     fn next_acknowledgement(&mut self) -> Option<Action<T>> {
-        let is_settled = |receipt: &mut Receipt<T>| self.lanes.get(receipt.key).is_none_or(Entry::is_stored);
+        let is_settled = |receipt: &mut Receipt<T>| {
+            self.lanes.get(receipt.key).is_none_or(Entry::is_stored) && !self.withheld.contains(&receipt.key)
+        };
         let next = match self.own.owed.pop_front_if(is_settled) {
             Some(receipt) => Some((Origin::Own, receipt)),
             None => self.adopted.owed.pop_front_if(is_settled).map(|receipt| (Origin::Adopted, receipt)),

@@ -355,3 +355,18 @@ fn a_topic_ends_with_its_newest_message_after_a_lost_acknowledgement() {
         assert_eq!(run.finish(6, Outcome::Handled), "ack 3");
     }
 }
+
+#[test]
+fn a_message_whose_acknowledgement_is_withheld_is_not_handled_again_on_a_new_connection() {
+    let mut run = Run::new(SCRIPT, &["a"]);
+    run.actions();
+    assert!(run.0.withhold(Key(1)));
+    assert_eq!(run.finish(1, Outcome::Handled), "");
+    for _ in 0..3 {
+        run.0.disconnected(Origin::Own);
+        run.redeliver("a", 1);
+        assert_eq!(run.actions(), "");
+    }
+    run.0.release(Key(1));
+    assert_eq!(run.actions(), "ack 1");
+}

@@ -175,6 +175,7 @@ impl Sender {
 
     /// Goes on with a trial from before a restart.
     pub fn resume_trial(&mut self, key: u64, trial: Trial) {
+        self.ahead = trial.taken.into_iter().filter(|key| *key != 0).collect();
         self.suspect = Some(Suspect { key, trial, symptom: response::CLOSES.to_owned(), proof: None });
     }
 
@@ -240,6 +241,10 @@ impl Sender {
         }
         let retry_at = self.topics.barred_until(message);
         if now < retry_at {
+            // Older messages of its topic that are in flight must be set aside first, or they would follow it.
+            if self.flights.iter().any(|flight| flight.message.topic == message.topic) {
+                return Admission::Wait;
+            }
             let why = "the broker has rejected the last messages of its topic".to_owned();
             return Admission::Rejected(Rejection { cause: Cause::Barred, why, retry_at });
         }

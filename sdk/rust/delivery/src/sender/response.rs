@@ -96,7 +96,7 @@ impl Sender {
         self.acknowledged += 1;
         if flight.stage == Stage::Probe {
             if let Some(suspect) = &mut self.suspect {
-                suspect.trial.probe_taken();
+                suspect.trial.probe_taken(key);
                 suspect.proof = Some(flight.message);
             }
             self.ahead.push(key);
@@ -106,7 +106,10 @@ impl Sender {
         // The broker takes what it has failed at, so the trouble was its own.
         let is_acquitted = self.trial(key).is_some_and(Trial::has_failed_often);
         let has_topic_recovered = self.topics.taken(&flight.message);
-        self.ahead.clear();
+        if self.trial(key).is_some() {
+            // The probes have overtaken it, and must follow it again.
+            self.ahead.clear();
+        }
         self.withdraw(key);
         if is_acquitted || has_topic_recovered { Response::Recovered } else { Response::Taken }
     }

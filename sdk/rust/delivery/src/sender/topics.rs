@@ -5,6 +5,7 @@
 //! one is tried after each pause.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::{Outline, Rejected};
@@ -47,10 +48,11 @@ struct Topic {
     /// When a new message is tried, and when one that was rejected before.
     test_at: Duration,
     retry_at: Duration,
-    /// The oldest message may be bad in itself. So after its failure, one with a key above this gets an attempt too.
-    second_chance: Option<u64>,
-    /// The key of the last message that has had that attempt.
+    /// The oldest message may be bad in itself. So right after its failure, one with a key in this range is tried too.
+    second_chance: Option<RangeInclusive<u64>>,
+    /// The keys of the last message that has had that attempt, and of the newest that has waited for one.
     last_chance: u64,
+    newest_waiting: u64,
     failed_at: Duration,
     /// The last new message that has waited for a rejected one, and whether that attempt is still to come.
     yielded: Option<u64>,
@@ -76,18 +78,17 @@ impl Topics {
     }
 
     /// The time before which a message is not sent.
-    pub(super) fn barred_until(&self, message: &Outline) -> Duration {
-        let Some(topic) = self.known.get(&message.topic) else {
+    pub(super) fn barred_until(&mut self, message: &Outline) -> Duration {
+        let Some(topic) = self.known.get_mut(&message.topic) else {
             return if message.was_rejected { self.retry_at } else { Duration::ZERO };
         };
         if !message.was_rejected {
             let is_barred = topic.is_barred() && message.bytes >= topic.smallest;
             return if is_barred { topic.test_at } else { Duration::ZERO };
         }
-        if topic.is_urgent {
+        topic.newest_waiting = topic.newest_waiting.max(message.key);
+        if topic.is_urgent || topic.second_chance.as_ref().is_some_and(|keys| keys.contains(&message.key)) {
             Duration::ZERO
-        } else if topic.second_chance.is_some_and(|key| message.key > key) {
-            self.retry_at
         } else if !topic.is_working {
             topic.retry_at.max(self.retry_at)
         } else if topic.retry_at.is_zero() {
@@ -150,9 +151,9 @@ impl Topics {
                 topic.second_chance = None;
                 topic.last_chance = message.key;
             } else if !topic.is_working {
-                // If the last chance was not used, all have had their turn.
-                let turn = if topic.second_chance.is_some() { 0 } else { topic.last_chance };
-                topic.second_chance = Some(turn.max(message.key));
+                // The others take turns.
+                let after = if topic.last_chance < topic.newest_waiting { topic.last_chance } else { 0 };
+                topic.second_chance = Some(after.max(message.key) + 1..=topic.newest_waiting);
             }
             return until;
         }

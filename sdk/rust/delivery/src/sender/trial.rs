@@ -31,6 +31,8 @@ pub struct Trial {
     pub(super) cursor: u64,
     /// Whether the cursor is at the last probe.
     is_at_probe: bool,
+    /// The keys of the last two probes that the broker has taken; 0 for none.
+    pub(super) taken: [u64; 2],
 }
 
 /// What to do with the suspect.
@@ -57,16 +59,29 @@ fn differs(message: &Outline, other: &Outline) -> bool {
 }
 
 impl Trial {
-    /// Reads what [`Self::encode`] has written. Earlier versions stored only the failures, or further fields.
+    /// Reads what [`Self::encode`] has written. Earlier versions stored less.
     pub fn decode(bytes: &[u8]) -> Self {
         let byte = |index| bytes.get(index).copied().unwrap_or(0);
-        let cursor = bytes.get(3..).and_then(<[u8]>::first_chunk).copied().map_or(0, u64::from_le_bytes);
-        Self { failures: byte(0), recent: byte(1), proofs: byte(2), cursor, is_at_probe: true }
+        let key =
+            |index| bytes.get(index..).and_then(<[u8]>::first_chunk).copied().map_or(0, u64::from_le_bytes);
+        Self {
+            failures: byte(0),
+            recent: byte(1),
+            proofs: byte(2),
+            cursor: key(3),
+            is_at_probe: true,
+            taken: [key(19), key(27)],
+        }
     }
 
     /// The bytes to store.
     pub fn encode(self) -> Vec<u8> {
-        [&[self.failures, self.recent, self.proofs][..], &self.cursor.to_le_bytes()].concat()
+        let mut bytes = vec![self.failures, self.recent, self.proofs];
+        // Earlier versions take the second number for a position up to which all is delivered.
+        for key in [self.cursor, 0].into_iter().chain(self.taken) {
+            bytes.extend(key.to_le_bytes());
+        }
+        bytes
     }
 
     /// Whether the failures are more than those of an ordinary loss of the connection.
@@ -94,7 +109,9 @@ impl Trial {
         self.proofs = 0;
     }
 
-    pub(super) fn probe_taken(&mut self) {
+    pub(super) fn probe_taken(&mut self, key: u64) {
+        let [_, last] = self.taken;
+        self.taken = [last, key];
         self.recent = 0;
         self.proofs = self.proofs.saturating_add(1);
     }
@@ -162,7 +179,7 @@ mod tests {
         for _ in 0..1000 {
             match Trial::decode(&trial.encode()).step() {
                 Step::Send => trial.failed(),
-                Step::Probe if takes.next()? => trial.probe_taken(),
+                Step::Probe if takes.next()? => trial.probe_taken(1),
                 Step::Probe => trial.probe_failed(),
                 Step::Reject => return Some(trial.failures),
             }
