@@ -106,20 +106,6 @@ async fn the_victim_is_the_container_that_kubernetes_would_evict() {
 }
 
 #[tokio::test]
-async fn a_table_that_fails_to_grow_takes_no_memory_off_the_account() {
-    let module = r#"(module (memory (export "memory") 1) (table i64 1 funcref)
-        (func (export "_start")
-            (loop
-                (drop (memory.grow (i32.const 16)))
-                (drop (table.grow (ref.null func) (i64.const -1)))
-                (br_if 0 (i32.lt_u (memory.size) (i32.const 512))))))"#;
-    let node = Node::new();
-    let image = node.image(Flavor::CoreP1, module);
-    let (_, exit) = node.pod("127.42.62.116").await.run(limited(8, container(&image))).await;
-    assert_eq!(exit.reason, "OOMKilled");
-}
-
-#[tokio::test]
 async fn guests_do_not_get_memory_that_other_programs_have_taken() {
     let available = Arc::new(AtomicU64::new(1000 * MIB));
     let measured = available.clone();

@@ -394,7 +394,7 @@ impl ResourceLimiterAsync for InstanceAccount {
     }
 
     // A table that was allowed to grow does, so `table_grow_failed` has nothing to refund. wasmtime also calls it without
-    // asking first, and a refund would then be that of an earlier growth.
+    // asking first, when the size overflows on a 32-bit machine. A refund would then be that of an earlier growth.
 }
 
 /// Counts an instance as waiting for memory.
