@@ -357,7 +357,8 @@ impl Broker {
     /// Talks to the broker until something happens, one of `others` is ready, or the time has passed.
     pub fn wait(&mut self, mut time: Duration, others: &[&Pollable]) {
         let now = Instant::now();
-        if self.inbox.wants_redelivery(Origin::Own, now) {
+        // The inbox recognises only so many redeliveries, so finished messages are acknowledged first.
+        if self.finished.is_empty() && self.inbox.wants_redelivery(Origin::Own, now) {
             self.client.reconnect();
             self.inbox.disconnected(Origin::Own);
         }

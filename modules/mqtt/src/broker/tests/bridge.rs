@@ -436,3 +436,19 @@ fn messages_that_are_refused_one_by_one_keep_their_order_with_those_that_were_ne
         assert_eq!(taken, up_to(50), "{pause:?}");
     }
 }
+
+#[test]
+fn messages_of_qos_0_do_not_shorten_the_pauses_of_a_rejected_message_of_their_topic() {
+    let mut lab = bridged("", 0);
+    publish_all(&mut lab, 0..3, |number| if number == 0 { "t/mixed" } else { "t/good" });
+    serve(&mut lab, Duration::from_hours(1), |message| number_of(message) == 0);
+    let mut remote = accept(&mut lab, &[]);
+    let mut writer = lab.connect(&clean("writer"));
+    let mut taken = Vec::new();
+    for number in 10..15 {
+        lab.wait(3 * SECOND);
+        lab.publish(&mut writer, &Message { qos: Qos::AtMostOnce, ..numbered("t/mixed", number, 1) });
+        taken.extend(lab.numbers(&mut remote));
+    }
+    assert_eq!(taken, [10, 11, 12, 13, 14]);
+}

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use sampan_mqtt_wire::Qos;
+
 use super::{Outline, Rejected};
 use crate::doubled;
 
@@ -104,6 +106,10 @@ impl Topics {
     /// come to permit the topic, they would otherwise follow it, and leave the topic with an old value.
     pub(super) fn yields_to_rejected(&mut self, message: &Outline, now: Duration) -> bool {
         let Some(topic) = self.known.get_mut(&message.topic) else { return false };
+        // A message of QoS 0 is no test: nothing shows that it is taken, so each would cost another attempt.
+        if message.qos == Qos::AtMostOnce {
+            return false;
+        }
         let has_yielded = topic.yielded == Some(message.key);
         if message.was_rejected || topic.is_working || has_yielded || now < topic.failed_at + RECENT {
             return false;
