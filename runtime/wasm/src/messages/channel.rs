@@ -118,7 +118,9 @@ impl Channel {
 
     /// The record names each filter before the broker hears of it.
     fn connect(&mut self, previous: Option<Box<Link>>) {
-        let (shared, claim, session) = (self.shared.clone(), self.claim.clone(), self.session.clone());
+        let shared = self.shared.clone();
+        let claim = self.claim.clone();
+        let session = self.session.clone();
         let connect = async move {
             if let Some(link) = previous {
                 link.close().await;

@@ -221,10 +221,13 @@ impl Link {
 
     /// The same; a broker of MQTT 5 then keeps the session for so many seconds instead.
     pub(crate) async fn close_with_expiry(mut self, expiry: Option<u32>) {
-        // The reason code, the length of the properties, and the Session Expiry Interval.
-        let body = expiry.map(|seconds| [&[0, 5, 0x11][..], &seconds.to_be_bytes()].concat());
         let has_session = self.version == Version::V5 && self.capabilities.session_expiry != Some(0);
-        self.send(&Packet::new(kind::DISCONNECT, &body.filter(|_| has_session).unwrap_or_default()));
+        let body = match expiry {
+            // The reason code, the length of the properties, and the Session Expiry Interval.
+            Some(seconds) if has_session => [&[0, 5, 0x11][..], &seconds.to_be_bytes()].concat(),
+            _ => Vec::new(),
+        };
+        self.send(&Packet::new(kind::DISCONNECT, &body));
         let Wire { reader, writer, output, .. } = &mut self.wire;
         let close = async {
             writer.write_all(output).await?;
