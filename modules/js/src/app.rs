@@ -342,9 +342,12 @@ impl App {
     }
 
     fn time_to_next_start(&mut self) -> Duration {
-        let (now, is_working) = (Instant::now(), self.versions.working().is_some());
-        let message =
-            self.broker.as_ref().filter(|_| is_working).and_then(|broker| broker.inbox.next_call_time());
+        let now = Instant::now();
+        let message = match &self.broker {
+            // Without a working version no call can start, however long it has been due.
+            Some(broker) if self.versions.working().is_some() => broker.inbox.next_call_time(),
+            _ => None,
+        };
         let request = self.server.as_ref().is_some_and(Server::has_unread).then_some(now);
         let next = [message, request].into_iter().flatten().fold(self.versions.next_check(), Instant::min);
         let schedules =

@@ -27,7 +27,6 @@ use crate::spool::Spool;
 
 /// The most unacknowledged messages that a broker of MQTT 5 is asked to send.
 pub const WINDOW: NonZeroU16 = NonZeroU16::new(1024).unwrap();
-
 /// The most events between two turns of the event loop.
 const BATCH: usize = 64;
 /// The most filters of earlier versions that are remembered.

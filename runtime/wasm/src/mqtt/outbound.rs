@@ -295,6 +295,7 @@ impl Outbound {
     fn offer(&mut self, index: usize, link: &mut Link, now: Duration) -> bool {
         let Some(flight) = self.in_flight.get_mut(index) else { return false };
         let sent = match self.sender.admit(&flight.outline, now) {
+            // Its caller has gone, so it is not sent, and nobody sees the error.
             _ if !flight.is_wanted() => Err(Error::NoReply),
             Admission::Wait => return false,
             Admission::Rejected(rejection) => Err(flight.error_for(rejection)),
