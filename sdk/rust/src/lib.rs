@@ -28,6 +28,7 @@ pub mod mirrored;
 pub mod modbus;
 pub mod mqtt;
 pub mod net;
+pub mod problems;
 pub mod readiness;
 mod reuse;
 pub mod shutdown;
