@@ -50,14 +50,27 @@ impl Tls {
     /// # Errors
     /// When a file cannot be read or is invalid.
     pub fn connect(&self, server: &str) -> io::Result<TlsSession> {
+        let session = Session::open(server, &self.settings()?).map_err(failure)?;
+        TlsSession::new(Side::Client(session))
+    }
+
+    /// As [`Tls::connect`], but the server's certificate may have any name, if one of [`Tls::authorities`] has signed it.
+    ///
+    /// # Errors
+    /// As [`Tls::connect`], and without `authorities`: a public CA signs for everybody.
+    pub fn connect_to_any_name(&self, server: &str) -> io::Result<TlsSession> {
+        let session = Session::open_for_any_name(server, &self.settings()?).map_err(failure)?;
+        TlsSession::new(Side::Client(session))
+    }
+
+    fn settings(&self) -> io::Result<Settings> {
         host::require()?;
         let identity = match &self.identity {
             Some((chain, key)) => Some((read(chain)?, read(key)?)),
             None => None,
         };
         let authorities = self.authorities.as_deref().map(read).transpose()?;
-        let settings = Settings { authorities, identity, alpn: self.alpn.clone(), insecure: false };
-        TlsSession::new(Side::Client(Session::open(server, &settings).map_err(failure)?))
+        Ok(Settings { authorities, identity, alpn: self.alpn.clone(), insecure: false })
     }
 
     /// Begins to connect, like [`super::dial`]; the connection is ready after its handshake.
