@@ -9,7 +9,7 @@ import { Links, hasLinks, useNodeAddress } from "./links";
 import { List } from "./list";
 import { Card, type Fact, Facts, ObjectLink } from "./parts";
 import { Containers, Volumes, podState } from "./pod";
-import { Readiness, useVerdicts } from "./readiness";
+import { Readiness, explanation, useVerdicts } from "./readiness";
 import { Rollout } from "./rollout";
 import { siteFacts } from "./sites";
 import { useUsage } from "./usage";
@@ -48,7 +48,7 @@ export function About({ target, object, all }: { target: ObjectRef; object: Json
   return (
     <>
       <Card title={isPod ? <Readiness verdict={verdict} text={podState(object)} /> : [kind.kind, <Readiness verdict={verdict} />]}>
-        {verdict?.cause && <div class="text-sm break-words">{verdict.cause}</div>}
+        {explanation(verdict) && <div class="text-sm break-words">{explanation(verdict)}</div>}
         <Kept object={object} />
         <Facts facts={facts(kind, object, all)} />
         {kind.group === "sampan.dev" && <Rollout status={object.status ?? {}} />}

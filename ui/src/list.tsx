@@ -7,7 +7,7 @@ import { Kept } from "./kept";
 import { controllerOf, objectKey } from "./kinds";
 import { Links, hasLinks, useNodeAddress } from "./links";
 import { Loading, Problem, SearchField, Select, State, address } from "./parts";
-import { Readiness, type Verdict, type Verdicts, useVerdicts } from "./readiness";
+import { Readiness, type Verdict, type Verdicts, explanation, useVerdicts } from "./readiness";
 import { type ListColumn, type Order, apiColumns, namespaceColumn, search, sort, usageColumns } from "./table";
 import type { Usage } from "./usage";
 
@@ -126,9 +126,9 @@ function ListRow({ kind, item, columns, verdict, nodeAddress, remark }: RowProps
         <a class="link link-hover font-medium" href={address.object(kind, item.metadata.namespace, item.metadata.name)}>
           {first?.text(item)}
         </a>
-        {verdict?.cause && (
+        {explanation(verdict) && (
           <div class="max-w-md text-sm break-words">
-            {!hasState && <Readiness verdict={verdict} />} <span class="opacity-70">{verdict.cause}</span>
+            {!hasState && <Readiness verdict={verdict} />} <span class="opacity-70">{explanation(verdict)}</span>
           </div>
         )}
         {remark?.(item) && <div class="max-w-md text-sm break-words opacity-70">{remark(item)}</div>}

@@ -7,7 +7,7 @@ import { usePoll, useWatch } from "./hooks";
 import { KeptObjects } from "./kept";
 import { ROLLOUT_KINDS, SITE_LABEL, events, findKind, isFinished, leases, nodes, objectKey, pods, releases, sites } from "./kinds";
 import { Bar, Card, Loading, Problem, address } from "./parts";
-import { Readiness, type Verdict, useVerdicts } from "./readiness";
+import { Readiness, type Verdict, explanation, useVerdicts } from "./readiness";
 import { Releases } from "./releases";
 import { SiteCounts } from "./sites";
 import { useUsage } from "./usage";
@@ -34,7 +34,8 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
   const notReady = [...workloads, { kind: pods, verdicts }].flatMap(({ kind, verdicts }) =>
     (verdicts?.all ?? []).filter(({ cause }) => cause).map((verdict) => ({ kind, verdict })),
   );
-  const counts = {
+  const problems = (verdicts?.all ?? []).filter(({ problem }) => problem).map((verdict) => ({ kind: pods, verdict }));
+const counts = {
     Running: verdicts && items.filter((pod) => !ended(pod) && verdicts.of(pod)?.state === "Ready").length,
     "Not ready": verdicts && notReady.filter(({ kind }) => kind === pods).length,
     Ended: items.filter(ended).length,
@@ -53,17 +54,18 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
       <SiteCounts items={siteItems} />
       <Releases items={releaseItems} />
       <KeptObjects all={all} namespace={namespace} releases={releaseItems} />
-      <NotReady objects={notReady} />
+      <Troubles title="Not ready" objects={notReady} />
+      <Troubles title="Problems" objects={problems} />
       <Nodes running={items.filter((pod) => !isFinished(pod))} />
       <Warnings all={all} namespace={namespace} />
     </>
   );
 }
 
-function NotReady({ objects }: { objects: { kind: Kind; verdict: Verdict }[] }) {
+function Troubles({ title, objects }: { title: string; objects: { kind: Kind; verdict: Verdict }[] }) {
   if (!objects.length) return null;
   return (
-    <Card title="Not ready">
+    <Card title={title}>
       {objects.slice(0, LIMIT).map(({ kind, verdict }) => (
         <div key={address.object(kind, verdict.namespace, verdict.name)}>
           <div class="flex flex-wrap items-center gap-2">
@@ -73,7 +75,7 @@ function NotReady({ objects }: { objects: { kind: Kind; verdict: Verdict }[] }) 
             <Readiness verdict={verdict} />
             <span class="text-sm opacity-60">{verdict.namespace}</span>
           </div>
-          <div class="text-sm break-words opacity-70">{verdict.cause}</div>
+          <div class="text-sm break-words opacity-70">{explanation(verdict)}</div>
         </div>
       ))}
     </Card>

@@ -3,7 +3,8 @@ import { type Json, get, query, selectFields } from "./api";
 import { usePoll } from "./hooks";
 import type { Source } from "./reflector";
 
-export type Verdict = { namespace: string; name: string; state: "Ready" | "InProgress" | "Failed"; cause?: string };
+/** `cause` says why an object is not ready. `problem` is what the programs of a ready pod report. */
+export type Verdict = { namespace: string; name: string; state: "Ready" | "InProgress" | "Failed"; cause?: string; problem?: string };
 
 /** Core kinds without a status, whose objects may be many or large. */
 const PASSIVE = ["configmaps", "secrets", "events"];
@@ -43,14 +44,20 @@ const BADGES = {
   Ready: ["badge-success", "Ready"],
   InProgress: ["badge-warning", "Not ready"],
   Failed: ["badge-error", "Failed"],
+  Problem: ["badge-warning", "Problem"],
 };
+
+/** What is wrong with an object, if anything is. */
+export function explanation(verdict?: Verdict): string | undefined {
+  return verdict?.cause ?? verdict?.problem;
+}
 
 /** A badge in the verdict's colour, with the verdict's name or another text, such as a phase. */
 export function Readiness({ verdict, text }: { verdict?: Verdict; text?: string }) {
-  const [colour, name] = verdict ? BADGES[verdict.state] : ["badge-ghost", ""];
+  const [colour, name] = verdict ? BADGES[verdict.problem ? "Problem" : verdict.state] : ["badge-ghost", ""];
   if (!text && !name) return null;
   return (
-    <span class={`badge badge-sm whitespace-nowrap ${colour}`} title={verdict?.cause}>
+    <span class={`badge badge-sm whitespace-nowrap ${colour}`} title={explanation(verdict)}>
       {text ?? name}
     </span>
   );

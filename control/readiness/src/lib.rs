@@ -13,7 +13,7 @@ mod verdict;
 mod workload;
 
 pub use object::{node_readiness, readiness};
-pub use pod::{INTERRUPTED, pod_readiness, restarts};
+pub use pod::{INTERRUPTED, has_invalid_settings, pod_readiness, problem, restarts, runtime_readiness};
 pub use template::template_hash;
 pub use verdict::{Readiness, SETTLE};
-pub use workload::{owns, pod_selector};
+pub use workload::{owns, pod_selector, waits_for_peer};

@@ -1,5 +1,6 @@
 //! The readiness of a pod, and what is wrong with its containers.
 
+use sampan_api::problems::{INVALID_SETTINGS, PROBLEM};
 use serde_json::Value;
 
 use crate::Readiness::{self, Failed, InProgress, Ready};
@@ -29,6 +30,28 @@ pub(crate) enum ContainerProblem {
 
 /// The readiness of a pod. It needs no `kind`, which the items of a list lack.
 pub fn pod_readiness(pod: &Value) -> Readiness {
+    let verdict = runtime_readiness(pod);
+    let Some(problem) = problem(pod) else { return verdict };
+    match verdict {
+        Ready | InProgress(_) if has_invalid_settings(pod) && !is_deleted(pod) => Failed(problem),
+        InProgress(cause) => InProgress(format!("{cause}: {problem}")),
+        verdict => verdict,
+    }
+}
+
+/// The problems that a pod's programs report, as one line.
+pub fn problem(pod: &Value) -> Option<String> {
+    condition_with(pod, PROBLEM, "True").map(|condition| explain(condition, "it reports a problem"))
+}
+
+/// Whether one of the problems that a pod's programs report is with its own settings.
+pub fn has_invalid_settings(pod: &Value) -> bool {
+    is(pod, INVALID_SETTINGS)
+}
+
+/// The readiness of a pod without regard to the problems that its programs report. It tells whether the node does its
+/// part, so an upgrade of the node is judged by it.
+pub fn runtime_readiness(pod: &Value) -> Readiness {
     let phase = text(pod, "/status/phase");
     if is_deleted(pod) {
         return InProgress("it is being deleted".to_owned());

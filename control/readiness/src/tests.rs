@@ -300,3 +300,35 @@ fn only_workloads_and_jobs_select_pods() {
         assert_eq!(pod_selector(&object).as_deref(), expected, "{object}");
     }
 }
+
+#[test]
+fn only_a_problem_with_its_settings_keeps_a_pod_from_being_ready() {
+    let status = |is_ready: &str, marker: &str| {
+        let mut status = container(json!({"state": {"running": {}}, "ready": is_ready == "True"}));
+        status["conditions"] = json!([
+            {"type": "Ready", "status": is_ready},
+            {"type": "sampan.dev/Problem", "status": "True", "reason": "Why", "message": "what"},
+            {"type": format!("sampan.dev/{marker}"), "status": "True"},
+        ]);
+        status
+    };
+    for (status, expected, is_waiting) in [
+        (status("True", "None"), Ready, false),
+        (status("True", "InvalidSettings"), failed("Why: what"), false),
+        (status("False", "InvalidSettings"), failed("Why: what"), false),
+        (status("False", "None"), waits("container c runs, but is not ready: Why: what"), false),
+        (status("False", "WaitingForPeer"), waits("container c runs, but is not ready: Why: what"), true),
+    ] {
+        let pod = object("v1/Pod", json!({}), status);
+        assert_eq!(readiness(&pod, &[]), expected);
+        assert_eq!(crate::waits_for_peer(&pod, std::slice::from_ref(&pod)), is_waiting, "{pod}");
+    }
+
+    // Of a rollout's pods the new ones decide.
+    let set = object("apps/v1/StatefulSet", json!({}), json!({"updateRevision": "new"}));
+    let of = |revision, status| pod("StatefulSet/web", revision, status);
+    let waiting = || status("False", "WaitingForPeer");
+    assert!(crate::waits_for_peer(&set, &[of("new", waiting()), of("old", crashing())]));
+    assert!(!crate::waits_for_peer(&set, &[of("new", crashing()), of("old", waiting())]));
+    assert!(!crate::waits_for_peer(&set, &[]));
+}

@@ -84,6 +84,20 @@ pub(crate) fn workload(object: &Value, pods: &[Value]) -> Readiness {
     }
 }
 
+/// Whether all that keeps an object's pods from being ready is a peer that is away, such as a broker or a device. `pods`
+/// are its own; a Pod is its own.
+pub fn waits_for_peer(object: &Value, pods: &[Value]) -> bool {
+    let is_unready = |pod: &&Value| {
+        !is_deleted(pod) && text(pod, "/status/phase") != "Failed" && !pod_readiness(pod).is_ready()
+    };
+    let newest = if text(object, "/kind") == "Deployment" { newest_hash(object) } else { None };
+    let (current, outdated): (Vec<_>, Vec<_>) =
+        pods.iter().filter(is_unready).partition(|pod| is_current(object, pod, newest.as_deref()));
+    // A rollout that waits for a new pod replaces the old ones later, whatever is wrong with them.
+    let unready = if current.is_empty() { outdated } else { current };
+    !unready.is_empty() && unready.iter().all(|pod| is(pod, sampan_api::problems::WAITING_FOR_PEER))
+}
+
 /// Why an old pod keeps running: whether a pull for its successor has failed, and the cause.
 fn missing_next_images(pod: &Value) -> Option<(bool, String)> {
     let request = pod.pointer("/metadata/annotations")?.get(next_images::ANNOTATION)?.as_str()?;

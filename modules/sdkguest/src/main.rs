@@ -8,6 +8,7 @@ mod tls;
 
 use std::time::Duration;
 
+use sampan_guest::problems::{self, Cause, Problem};
 use sampan_guest::{Store, config, logging, readiness, shutdown, updates};
 
 type Outcome = Result<String, Box<dyn std::error::Error>>;
@@ -41,6 +42,23 @@ fn call(words: &[&str]) -> Outcome {
         }
         ["ready", ready] => shown(ready.parse().map(readiness::set)?),
         ["hold", held] => shown(held.parse().map(updates::hold)?),
+        ["problem", reason, cause, message] => {
+            let cause = match cause {
+                "settings" => Cause::Settings,
+                "peer" => Cause::Peer,
+                _ => Cause::Other,
+            };
+            problems::report(&Problem::new(reason, cause, message));
+            shown(())
+        }
+        ["clear", reason] => {
+            problems::clear(reason);
+            shown(())
+        }
+        ["keeps", directory] => {
+            problems::keeps_data(directory.as_ref(), "its files");
+            shown(())
+        }
         ["grace"] => shown(shutdown::grace_left().map(|left| left.as_secs() / 60)),
         ["stop"] => shown(shutdown::within(Duration::MAX)),
         ["get", key] => shown(store()?.get(key)?.map(String::from_utf8).transpose()?),

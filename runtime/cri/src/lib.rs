@@ -11,6 +11,7 @@ mod eviction;
 mod hosts;
 mod image;
 mod linux;
+mod problem;
 mod runtime;
 mod streams;
 pub mod testing;
@@ -25,6 +26,7 @@ pub use linux::{
     HugePages, LinuxContainer, LinuxSandbox, PodCgroup, Profile, Propagation, QosClass, RecursiveReadOnly,
     SelinuxLabel,
 };
+pub use problem::{Problem, ProblemCause};
 pub use runtime::{ContainerRuntime, EventStream, RuntimeError};
 pub use streams::{CapturedOutput, Input, Output, Streams, TerminalSizes};
 pub use types::*;

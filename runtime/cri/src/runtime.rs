@@ -195,6 +195,11 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         false
     }
 
+    /// The problems that a container's program reports. [`ContainerEvent::Readiness`] follows a change.
+    fn problems(&self, _id: &ContainerId) -> Vec<crate::Problem> {
+        Vec::new()
+    }
+
     /// Whether a running container would end within moments if it were asked to now. Finding out may take such a moment.
     async fn stops_promptly(&self, _id: &ContainerId) -> bool {
         false

@@ -181,6 +181,9 @@ pub struct ContainerConfig {
     /// checked, so a link in one may lead out of its volume.
     #[serde(default)]
     pub sub_paths: Vec<PathBuf>,
+    /// The paths in the container of those mounts that are meant to outlast its pod: claims and paths of the host.
+    #[serde(default)]
+    pub persistent_mounts: Vec<String>,
     /// Its pod's volumes in memory, if it can write to one of them.
     #[serde(default)]
     pub memory_volumes: Option<MemoryVolumes>,
@@ -313,7 +316,7 @@ pub enum ContainerEvent {
         /// The container.
         container: ContainerId,
     },
-    /// Its program declared itself ready, or not ready.
+    /// Its program declared itself ready or not ready, or its problems have changed.
     Readiness {
         /// Its pod.
         pod: PodRef,

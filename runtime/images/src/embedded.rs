@@ -54,6 +54,8 @@ static IMAGES: LazyLock<Vec<Embedded>> = LazyLock::new(|| {
             config: ImageConfig {
                 entrypoint: program.iter().map(|word| (*word).to_owned()).collect(),
                 allows_reuse: *flavor == Flavor::HttpP2,
+                // Scripts have one claim for their messages, their stores and their databases.
+                env: if *program == ["js"] { vec!["SAMPAN_STATE_DIR=/data".into()] } else { Vec::new() },
                 ..ImageConfig::default()
             },
         })

@@ -241,7 +241,7 @@ impl Manager {
         self.handle_event(&slot, Event::Container { name, record: Box::new(record) });
     }
 
-    /// The program of one of a pod's containers declared itself ready, or not ready.
+    /// The program of one of a pod's containers declared itself ready or not ready, or its problems have changed.
     pub fn readiness_changed(self: &Arc<Self>, uid: &str) {
         if let Some(slot) = self.slots.get(uid) {
             self.handle_event(&slot, Event::Tick);
@@ -293,11 +293,8 @@ impl Manager {
             let halting = matches!(event, Event::Halt { .. });
             inner.state.apply(event, now);
             // Read under the pod's lock, so that an older declaration never replaces a newer one.
-            for history in inner.state.containers.values_mut() {
-                let unready = |record: &Record| self.context.config.runtime.declares_unready(&record.id);
-                history.declares_unready = history.newest().is_some_and(unready);
-            }
             let pod = inner.pod.clone();
+            self.read_declarations(&pod, &mut inner.state);
             if halting {
                 inner.interrupted = running(&inner.state);
             }
@@ -317,6 +314,22 @@ impl Manager {
             self.perform(slot, &pod, action);
         }
         self.settle(slot);
+    }
+
+    /// Asks the runtime what the programs of a pod's containers say about their readiness and their problems.
+    fn read_declarations(&self, pod: &Pod, state: &mut PodState) {
+        let runtime = &self.context.config.runtime;
+        for (name, history) in &mut state.containers {
+            let Some(Record { id, .. }) = history.records.last() else {
+                history.declares_unready = false;
+                continue;
+            };
+            // The readiness is read first, so that a problem which was reported before it is never missed.
+            history.declares_unready = runtime.declares_unready(id);
+            for event in history.problems.update(id, runtime.problems(id)) {
+                self.context.record_event(pod, Some(name), event.type_, &event.reason, event.message);
+            }
+        }
     }
 
     /// Passes the status to the status manager if it changed.

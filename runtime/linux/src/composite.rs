@@ -372,6 +372,10 @@ impl ContainerRuntime for CompositeRuntime {
         self.of(&id.0).declares_unready(id)
     }
 
+    fn problems(&self, id: &ContainerId) -> Vec<sampan_cri::Problem> {
+        self.of(&id.0).problems(id)
+    }
+
     async fn stops_promptly(&self, id: &ContainerId) -> bool {
         self.of(&id.0).stops_promptly(id).await
     }

@@ -259,7 +259,7 @@ async fn status(SocketState { settings, health, supervisor }: &SocketState) -> S
     if let Some(node) = node {
         // Without a connection, the node has no server to report to.
         match node.pods().filter(|_| status.offline || node.has_reported()) {
-            Some(pods) => status.pods = pods.into_iter().map(describe).collect(),
+            Some(pods) => describe_pods(pods, &mut status),
             None => status.problems.push("the node is not ready".to_owned()),
         }
     }
@@ -326,6 +326,18 @@ fn unready_release(release: &serde_json::Value) -> Option<control::Release> {
         is_down: release.pointer("/status/unready").is_some()
             || live::text(release, "/status/phase") == "Failed",
     })
+}
+
+fn describe_pods(pods: Vec<PodReadiness>, status: &mut Status) {
+    for pod in pods {
+        if let Some(problem) = &pod.problem {
+            status.warnings.push(format!("pod {}: {problem}", pod.name));
+        }
+        if pod.has_invalid_settings {
+            status.misconfigured_pods.push(pod.name.clone());
+        }
+        status.pods.push(describe(pod));
+    }
 }
 
 fn describe(pod: PodReadiness) -> Pod {

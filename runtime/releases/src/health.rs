@@ -32,6 +32,8 @@ pub(crate) struct Sample {
     pub(crate) fault: Option<String>,
     /// One that cannot be judged because of a node.
     pub(crate) delay: Option<String>,
+    /// One whose pods wait for a peer that is away.
+    pub(crate) absent_peer: Option<String>,
     /// The pods for which the release is responsible, by their names.
     pub(crate) restarts: BTreeMap<String, Restarts>,
     /// Whether some pods could not be read.
@@ -192,6 +194,8 @@ pub(crate) struct Trial {
     last_sample: Option<Instant>,
     delayed: Duration,
     last_disturbed: Option<Instant>,
+    /// Whether the last sample has found nothing but a peer that is away.
+    awaits_peer: bool,
     ready_since: Option<Instant>,
     restarts: BTreeMap<String, Restarts>,
 }
@@ -206,6 +210,7 @@ impl Trial {
             last_sample: None,
             delayed: Duration::ZERO,
             last_disturbed: None,
+            awaits_peer: false,
             ready_since: None,
             restarts: BTreeMap::new(),
         }
@@ -223,15 +228,29 @@ impl Trial {
             .find(|(pod, now)| self.restarts.get(*pod).is_some_and(|before| before.count < now.count));
         let (earlier, interruptions) = (Duration::from_secs(self.before.seconds), self.before.starts);
         let last = self.last_sample.replace(now);
+        if std::mem::take(&mut self.awaits_peer) {
+            // The clock stands while a peer is away, so the workloads have their time when it returns.
+            self.started += now - last.unwrap_or(now);
+        }
         // Under a leader that keeps restarting, workloads may look ready, but never for long enough.
         let is_restless = last.is_none() && interruptions > 1 && earlier >= limits.timeout + limits.min_ready;
         let fault = (sample.fault)
             .or_else(|| restarted.map(|(pod, _)| format!("pod {pod} has restarted")))
             .or_else(|| {
-                let is_open = is_restless && sample.delay.is_none() && !limits.min_ready.is_zero();
+                let is_open = is_restless
+                    && sample.delay.is_none()
+                    && sample.absent_peer.is_none()
+                    && !limits.min_ready.is_zero();
                 is_open.then(|| format!("the server has restarted {interruptions} times"))
             });
         self.restarts = sample.restarts;
+        if fault.is_none()
+            && let Some(why) = sample.absent_peer
+        {
+            self.awaits_peer = true;
+            self.ready_since = None;
+            return Report::AwaitingPeer(why);
+        }
         let watched = now - self.started;
         let may_extend = earlier + watched < limits.timeout + MAX_EXTENSION;
         let (trouble, is_delay) = match (fault, sample.delay) {
@@ -278,7 +297,7 @@ mod tests {
             }
             recorded = trial.clock(now);
             match trial.observe(sample(at), limits, now) {
-                Report::Pending(_) => None,
+                Report::Pending(_) | Report::AwaitingPeer(_) => None,
                 report => Some((at, report == Report::Done)),
             }
         };
@@ -331,6 +350,15 @@ mod tests {
             |at: u64| Sample { delay: (at < 1000).then(|| "offline".to_owned()), ..Sample::default() };
         assert_eq!(run_with(|at| [400, 800, 1005].contains(&at), returns), (1020, true));
         assert_eq!(run(|_| Sample { delay: Some("offline".to_owned()), ..unready_if(true) }), (300, false));
+    }
+
+    #[test]
+    fn a_peer_that_is_away_stops_the_clock_for_any_time() {
+        let away = || Sample { absent_peer: Some("away".to_owned()), ..Sample::default() };
+        let returns = |at| if (10..9000).contains(&at) { away() } else { unready_if(at < 9100) };
+        assert_eq!(run(returns), (9115, true));
+        assert_eq!(run(|at| if (10..9000).contains(&at) { away() } else { unready_if(true) }), (9290, false));
+        assert_eq!(run(|_| Sample { fault: Some("down".to_owned()), ..away() }), (300, false));
     }
 
     #[test]

@@ -61,6 +61,8 @@ pub struct Status {
     pub offline: bool,
     /// The pods of its node that are meant to run.
     pub pods: Vec<Pod>,
+    /// The names of those that report a problem with their own settings. The warnings have the problems.
+    pub misconfigured_pods: Vec<String>,
     /// The IDs of their images.
     pub images: Vec<String>,
     /// On a server, the cluster's Releases that are not ready.

@@ -109,6 +109,7 @@ impl Bench {
             devices: vec![],
             resources,
             sub_paths: Vec::new(),
+            persistent_mounts: Vec::new(),
             memory_volumes: None,
             priority: 0,
             ports: vec![],

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::workload::Share;
 
 /// The conditions of a pod that its node sets. Others, such as readiness gates, may have changed at the servers.
-const NODE_CONDITIONS: [&str; 7] = [
+const NODE_CONDITIONS: [&str; 10] = [
     "PodReadyToStartContainers",
     "Initialized",
     "ContainersReady",
@@ -17,6 +17,9 @@ const NODE_CONDITIONS: [&str; 7] = [
     "PodResizePending",
     "PodResizeInProgress",
     sampan_api::next_images::CONDITION,
+    sampan_api::problems::PROBLEM,
+    sampan_api::problems::INVALID_SETTINGS,
+    sampan_api::problems::WAITING_FOR_PEER,
 ];
 
 /// See the module. The servers take identities and statuses from it, but never the spec of a pod or a Job.

@@ -7,7 +7,9 @@
 //! - A server may present a trusted certificate itself, or a CA certificate that a trusted CA has signed directly.
 //!   `openssl req -x509` makes both kinds. Names and validity are checked all the same.
 //! - X.509 v1 works for CAs, for clients, and for servers that are not verified. It cannot have subject alternative
-//!   names, and the common name never counts, so it cannot identify a server.
+//!   names, and the common name does not count, so it cannot identify a server.
+//!
+//! [`Trust::Private`] follows OpenSSL instead, for which the certificates of MQTT brokers are made.
 
 mod server;
 #[cfg(test)]
@@ -120,7 +122,18 @@ impl Authorities {
 pub enum Trust {
     /// Those with a valid certificate for their name that is in the set, or has a chain to one in the set.
     Authorities(Arc<Authorities>),
+    /// The same for CAs that the user has named. The certificate may also be of X.509 v1.
+    Private(Arc<Authorities>, ServerNames),
     /// Any. The server must still hold the key of the certificate that it presents.
+    Any,
+}
+
+/// Which names the certificate of a private CA may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerNames {
+    /// The server's: among its subject alternative names or, if it has none, as its common name.
+    Own,
+    /// Any.
     Any,
 }
 

@@ -125,6 +125,46 @@ async fn version_1_works_wherever_no_name_is_needed() {
 }
 
 #[tokio::test]
+async fn a_private_ca_may_name_its_server_in_the_common_name() {
+    let (v1_root, v1) = (include_str!("v1-issuer.test.pem"), include_str!("v1-client.test.pem"));
+    let root = certificate(None, ca);
+    let constrained = certificate(None, |params| {
+        ca(params);
+        let permitted_subtrees = vec![GeneralSubtree::DnsName("other.test".to_owned())];
+        params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+    });
+    let named = |issuer: &str, name: &str| {
+        certificate(Some(issuer), |params| {
+            params.subject_alt_names.clear();
+            params.distinguished_name.push(DnType::CommonName, name);
+        })
+    };
+    let expired = certificate(Some(&root), |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
+    for (trusted, server, host, names, expected) in [
+        (v1_root, v1, "METER", ServerNames::Own, Ok(())),
+        (v1_root, v1, HOST, ServerNames::Own, Err("meter")),
+        (v1_root, v1, HOST, ServerNames::Any, Ok(())),
+        (&root, v1, "meter", ServerNames::Any, Err("UnknownIssuer")),
+        (&root, &named(&root, "192.0.2.1"), "192.0.2.1", ServerNames::Own, Ok(())),
+        (&root, &named(&root, "*.0.2.1"), "192.0.2.1", ServerNames::Own, Err("not valid")),
+        (&root, &named(&root, "*.site.test"), "a.site.test", ServerNames::Own, Ok(())),
+        (&root, &named(&root, "*.site.test"), "a.b.site.test", ServerNames::Own, Err("not valid")),
+        // This one has the common name `server`, and a subject alternative name.
+        (&root, &certificate(Some(&root), |_| {}), "server", ServerNames::Own, Err("not valid")),
+        (&root, &certificate(Some(&root), |_| {}), "server", ServerNames::Any, Ok(())),
+        (&root, &expired, HOST, ServerNames::Any, Err("expired")),
+        (&constrained, &named(&constrained, HOST), HOST, ServerNames::Own, Err("not valid")),
+    ] {
+        let trust = Trust::Private(Authorities::from_pem(trusted.as_bytes()).unwrap().into(), names);
+        match (connect(trust, host, identity(server)).await, expected) {
+            (Ok(()), Ok(())) => {}
+            (Err(error), Err(part)) if error.contains(part) => {}
+            (result, _) => panic!("{host}, {names:?}: {result:?} instead of {expected:?}"),
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_server_that_is_not_verified_must_still_hold_its_key() {
     let other = identity(&certificate(None, ca));
     let forged = CertifiedKey::new(identity(V1).cert.clone(), other.key.clone());

@@ -13,7 +13,7 @@ use x509_parser::asn1_rs::{Any, FromDer as _};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Version;
 
-use super::{Authorities, Trust};
+use super::{Authorities, ServerNames, Trust};
 
 /// The verifier of all clients.
 #[derive(Debug)]
@@ -64,23 +64,34 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Trust::Authorities(authorities) = &self.trust else { return Ok(ServerCertVerified::assertion()) };
+        let (authorities, private_names) = match &self.trust {
+            Trust::Any => return Ok(ServerCertVerified::assertion()),
+            Trust::Authorities(authorities) => (authorities, None),
+            Trust::Private(authorities, names) => (authorities, Some(*names)),
+        };
         let certificate = parse(end_entity)?;
-        if certificate.version() == X509Version::V1 {
-            let expected = server_name.to_owned();
-            return Err(CertificateError::NotValidForNameContext { expected, presented: Vec::new() }.into());
+        let is_v1 = certificate.version() == X509Version::V1;
+        if is_v1 && private_names.is_none() {
+            return Err(wrong_name(server_name, Vec::new()));
         }
-        let parsed = ParsedCertificate::try_from(end_entity)?;
         if authorities.contains(end_entity) {
             check_validity(&certificate, now)?;
-        } else if certificate.is_ca() {
+        } else if is_v1 || certificate.is_ca() {
             self.check_issuer(authorities, &certificate, Purpose::Server)?;
             check_validity(&certificate, now)?;
         } else {
+            let parsed = ParsedCertificate::try_from(end_entity)?;
             let (roots, algorithms) = (&authorities.roots, self.algorithms.all);
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
         }
-        verify_server_name(&parsed, server_name)?;
+        match private_names {
+            Some(ServerNames::Any) => {}
+            Some(ServerNames::Own) if counts_common_name(&certificate, intermediates, authorities) => {
+                check_common_name(&certificate, server_name)?;
+            }
+            _ if is_v1 => return Err(wrong_name(server_name, Vec::new())),
+            _ => verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?,
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -113,6 +124,38 @@ impl ServerCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+/// Whether a certificate's common name identifies its server. webpki applies name constraints only to subject
+/// alternative names, so it does not where a CA has any.
+fn counts_common_name(
+    certificate: &X509Certificate<'_>,
+    intermediates: &[CertificateDer<'_>],
+    authorities: &Authorities,
+) -> bool {
+    let is_unconstrained = |intermediate: &CertificateDer<'_>| {
+        parse(intermediate).is_ok_and(|parsed| matches!(parsed.name_constraints(), Ok(None)))
+    };
+    matches!(certificate.subject_alternative_name(), Ok(None))
+        && intermediates.iter().all(is_unconstrained)
+        && authorities.roots.roots.iter().all(|root| root.name_constraints.is_none())
+}
+
+fn check_common_name(certificate: &X509Certificate<'_>, server: &ServerName<'_>) -> Result<(), Error> {
+    let common_name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+    let Some(common_name) = common_name else { return Err(wrong_name(server, Vec::new())) };
+    let expected = server.to_str();
+    let is_match = match (common_name.strip_prefix("*."), server) {
+        (Some(domain), ServerName::DnsName(_)) => {
+            expected.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
+        }
+        _ => common_name.eq_ignore_ascii_case(&expected),
+    };
+    if is_match { Ok(()) } else { Err(wrong_name(server, vec![format!("CommonName({common_name:?})")])) }
+}
+
+fn wrong_name(expected: &ServerName<'_>, presented: Vec<String>) -> Error {
+    CertificateError::NotValidForNameContext { expected: expected.to_owned(), presented }.into()
 }
 
 /// The public key of a certificate of any version.

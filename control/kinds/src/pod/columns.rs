@@ -102,6 +102,15 @@ impl Summary {
             summary.restarts_of_sidecars_only(spec, status);
             summary.running(status);
         }
+        // Like `Init:Error`, this keeps the column one word, and `grep Running` still finds the pod.
+        let problem = list(status, "conditions")
+            .iter()
+            .find(|condition| text(condition, "type") == sampan_api::problems::PROBLEM);
+        if let Some(problem) = problem
+            && summary.word == "Running"
+        {
+            summary.word = format!("Running:{}", text(problem, "reason"));
+        }
         let deleting = part(member(pod, "metadata"), "deletionTimestamp").is_some();
         let ended = matches!(text(status, "phase"), "Failed" | "Succeeded");
         if deleting && text(status, "reason") == "NodeLost" {

@@ -101,6 +101,8 @@ fn worst_finding(status: &Status, args: &HealthArgs) -> (u8, String) {
         (UNHEALTHY, "not healthy: the agent is not connected to a server".to_owned())
     } else if !unready.is_empty() && !args.ignore_pods {
         (PODS_NOT_READY, format!("pods are not ready: {}", unready.join(", ")))
+    } else if !status.misconfigured_pods.is_empty() && !args.ignore_pods {
+        (PODS_NOT_READY, format!("pods have invalid settings: {}", status.misconfigured_pods.join(", ")))
     } else if status.releases.iter().any(|release| release.is_down) && !args.ignore_pods {
         (PODS_NOT_READY, "the workloads of a release are not ready".to_owned())
     } else {

@@ -59,6 +59,7 @@ mod pod_traffic;
 mod pods;
 mod preload;
 mod privileges;
+mod problems;
 mod production;
 mod proxies;
 mod releases;

@@ -110,10 +110,15 @@ impl Vendor {
 
     /// Makes `VERSION.bundle` of objects in the namespace `shop`, with built-in images.
     pub(crate) fn pack(&self, version: &str, objects: &[Value]) -> String {
+        self.pack_with(version, objects, &[])
+    }
+
+    /// The same with more flags, such as those for images.
+    pub(crate) fn pack_with(&self, version: &str, objects: &[Value], flags: &[&str]) -> String {
         let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
         std::fs::write(self.path("app.json"), list.to_string()).unwrap();
         let file = format!("{version}.bundle");
-        self.ok(&[
+        let arguments = [
             "make",
             &file,
             "app.json",
@@ -122,7 +127,8 @@ impl Vendor {
             "--version",
             version,
             "--key=key.pem",
-        ]);
+        ];
+        self.ok(&[&arguments, flags].concat());
         file
     }
 

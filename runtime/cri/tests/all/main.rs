@@ -57,6 +57,7 @@ impl Subject for Fake {
             devices: vec![],
             resources: ContainerResources::default(),
             sub_paths: Vec::new(),
+            persistent_mounts: Vec::new(),
             memory_volumes: None,
             priority: 0,
             ports: vec![],

@@ -171,7 +171,8 @@ async fn print_reports(api: &Applier, pod: &PodLogs, mut reports: mpsc::Receiver
     while let Some((at, report)) = next {
         tokio::time::sleep_until(at + LOG_DELAY).await;
         let line = match report {
-            Report::Failure(what) => what,
+            Report::Failure(what) | Report::Problem(Some(what)) => what,
+            Report::Problem(None) => "its problems are resolved".to_owned(),
             Report::Unready(what) => match last_warning(api, &pod.namespace, &pod.uid).await {
                 Some(warning) => format!("{what}; {warning}"),
                 None => what,

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use k8s_openapi::jiff::Timestamp;
-use sampan_readiness::{INTERRUPTED, pod_readiness};
+use sampan_readiness::{INTERRUPTED, pod_readiness, problem};
 use serde_json::Value;
 
 use sampan_process::live::{items, text};
@@ -24,7 +24,9 @@ pub(super) enum Report {
     Failure(String),
     /// A container runs on, but is no longer ready. Only the pod's events have the cause.
     Unready(String),
-    /// The pod is ready after one of the others.
+    /// Its programs report other problems than before, or none any more.
+    Problem(Option<String>),
+    /// The pod is ready after a failure, or after it was not.
     Recovery,
 }
 
@@ -33,6 +35,7 @@ pub(super) enum Report {
 pub(super) struct Reporter {
     containers: HashMap<String, History>,
     needs_recovery: bool,
+    problem: Option<String>,
     /// Whether the pod was last seen in another phase than `Failed`.
     was_alive: bool,
 }
@@ -75,6 +78,14 @@ impl Reporter {
             reports.push(Report::Failure(format!("it has failed ({})", cause(status))));
         }
         self.needs_recovery |= !reports.is_empty();
+        let problem = problem(pod);
+        if problem != self.problem {
+            self.problem.clone_from(&problem);
+            // Problems also end with their container, which is reported for itself.
+            if problem.is_some() || pod_readiness(pod).is_ready() {
+                reports.push(Report::Problem(problem));
+            }
+        }
         if self.needs_recovery && phase == "Running" && pod_readiness(pod).is_ready() {
             self.needs_recovery = false;
             reports.push(Report::Recovery);
@@ -204,6 +215,7 @@ mod tests {
         let reports = twice.flat_map(|pod| reporter.observe(pod, NOW.parse().unwrap()));
         let line = |report| match report {
             Report::Failure(line) | Report::Unready(line) => line.replace("container c ", ""),
+            Report::Problem(problem) => format!("problem: {problem:?}"),
             Report::Recovery => "recovery".to_owned(),
         };
         reports.map(line).collect()

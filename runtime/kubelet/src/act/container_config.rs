@@ -104,6 +104,7 @@ pub async fn build(
         env: built.env,
         working_dir: container.working_dir.clone().filter(|directory| !directory.is_empty()),
         sub_paths: sub_paths(request, &mounts),
+        persistent_mounts: persistent_mounts(request),
         memory_volumes: memory_volumes(context, request, &mounts),
         mounts,
         devices: block_devices(request)?,
@@ -193,6 +194,17 @@ fn sub_paths(request: Request<'_>, mounts: &[Mount]) -> Vec<PathBuf> {
         volume.is_some_and(|volume| volume.content == Content::Written && volume.path != mount.host_path)
     });
     parts.map(|(_, mount)| mount.host_path.clone()).collect()
+}
+
+/// See [`ContainerConfig::persistent_mounts`].
+fn persistent_mounts(request: Request<'_>) -> Vec<String> {
+    let volumes = spec::spec(request.pod).and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
+    let is_persistent = |mount: &&VolumeMount| {
+        let volume = volumes.iter().find(|volume| volume.name == mount.name);
+        volume.is_some_and(|volume| volume.persistent_volume_claim.is_some() || volume.host_path.is_some())
+    };
+    let mounts = request.container.volume_mounts.iter().flatten();
+    mounts.filter(is_persistent).map(|mount| mount.mount_path.clone()).collect()
 }
 
 fn volume<'a>(request: Request<'a>, name: &str) -> Result<&'a Mounted, ConfigError> {

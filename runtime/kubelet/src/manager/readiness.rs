@@ -24,8 +24,12 @@ pub struct PodReadiness {
     pub uid: String,
     /// `NAMESPACE/NAME`.
     pub name: String,
-    /// Whether it is ready.
+    /// Whether it is ready, whatever problems its programs report.
     pub is_ready: bool,
+    /// The problems that its programs report.
+    pub problem: Option<String>,
+    /// Whether one of them is with its own settings.
+    pub has_invalid_settings: bool,
     /// Whether the node has rejected or evicted it.
     pub has_failed: bool,
 }
@@ -83,11 +87,15 @@ fn describe(slot: &Slot) -> Option<PodReadiness> {
     if has_completed || inner.state.gone || spec::is_deleted(pod) {
         return None;
     }
+    let observed = serde_json::json!({"status": own});
+    let problem = sampan_readiness::problem(&observed);
+    let has_invalid_settings = sampan_readiness::has_invalid_settings(&observed);
     Some(PodReadiness {
         uid: spec::uid(pod).to_owned(),
         name: format!("{}/{}", spec::namespace(pod), spec::name(pod)),
-        is_ready: !spec::is_terminal(phase)
-            && sampan_readiness::pod_readiness(&serde_json::json!({"status": own})).is_ready(),
+        is_ready: !spec::is_terminal(phase) && sampan_readiness::runtime_readiness(&observed).is_ready(),
+        problem,
+        has_invalid_settings,
         has_failed: spec::is_terminal(phase),
     })
 }

@@ -4,9 +4,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::resize;
 use super::spec::{self, Role};
 use super::state::{NextImagesResult, PodState, Sandbox, Verdict, VolumeStage};
+use super::{problems, resize};
 
 /// A condition without its times.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +47,7 @@ pub fn conditions<'a>(
         containers_ready,
         Condition::yes("PodScheduled"),
     ];
+    list.extend(problems::conditions(pod, state));
     if let Some(refusal) = state.allocation.refusal() {
         let message = refusal.message().to_owned();
         list.push(Condition { reason: refusal.reason(), message, ..Condition::yes("PodResizePending") });

@@ -14,6 +14,7 @@ pub mod ledger;
 pub mod phase;
 pub mod plan;
 pub mod pressures;
+pub mod problems;
 pub mod resize;
 pub mod resources;
 pub mod restart;

@@ -11,6 +11,7 @@ use sampan_cri::{ContainerId, SandboxId};
 
 use super::backoff::Backoff;
 use super::health::Health;
+use super::problems::Problems;
 use super::resize::{Allocation, AppliedResources};
 
 /// How a container ended.
@@ -174,6 +175,8 @@ pub struct ContainerHistory {
     pub health: Option<Box<Health>>,
     /// Whether the running container's program declares that it is not ready.
     pub declares_unready: bool,
+    /// What the newest container's program says is wrong.
+    pub problems: Problems,
     /// The running container's resources.
     pub share: AppliedResources,
     /// Whether `subPath` mounts of the running container have changed since it started.

@@ -269,3 +269,38 @@ fn the_containers_of_a_pod_share_twelve_kibibytes_of_messages() {
         assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["message"], "x".repeat(kept));
     }
 }
+
+#[test]
+fn a_pod_waits_for_a_peer_only_if_that_explains_each_container_that_is_not_ready() {
+    use sampan_cri::ProblemCause::{Other, Peer, Settings};
+
+    let pod = pod(json!({ "containers": [{ "name": "a", "image": "x" }, { "name": "b", "image": "x" }] }));
+    for (containers, expected) in [
+        ([(true, None), (true, None)], ""),
+        ([(true, Some(Peer)), (true, None)], "Problem"),
+        ([(false, Some(Peer)), (true, Some(Other))], "Problem WaitingForPeer"),
+        ([(false, Some(Peer)), (false, None)], "Problem"),
+        ([(false, Some(Other)), (true, Some(Peer))], "Problem"),
+        ([(false, Some(Peer)), (true, Some(Settings))], "Problem InvalidSettings"),
+    ] {
+        let mut state = up();
+        for (name, (is_ready, cause)) in ["a", "b"].into_iter().zip(containers) {
+            let history = state.container_mut(name);
+            history.put(record(0, Stage::Running { started_at: at(2) }));
+            history.declares_unready = !is_ready;
+            let problem =
+                cause.map(|cause| sampan_cri::Problem { reason: "R".into(), cause, message: "m".into() });
+            history.problems.update(&ContainerId("c0".into()), problem.into_iter().collect());
+        }
+        let own = |state: &PodState| {
+            let status = build(&pod, state, 3);
+            let types = status["conditions"].as_array().unwrap().iter().map(|c| c["type"].as_str().unwrap());
+            types.filter_map(|type_| type_.strip_prefix("sampan.dev/")).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(own(&state), expected, "{containers:?}");
+        for name in ["a", "b"] {
+            state.container_mut(name).put(record(0, exit(1, 3)));
+        }
+        assert_eq!(own(&state), "", "problems end with their containers");
+    }
+}

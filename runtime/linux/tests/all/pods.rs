@@ -37,6 +37,7 @@ pub(crate) fn container(image_id: &str, attempt: u32, command: &[&str]) -> Conta
         devices: vec![],
         resources: ContainerResources::default(),
         sub_paths: Vec::new(),
+        persistent_mounts: Vec::new(),
         memory_volumes: None,
         priority: 0,
         ports: vec![],

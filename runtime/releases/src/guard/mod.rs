@@ -238,7 +238,11 @@ impl Guard {
             if !terms.judged.contains(&workload.name) {
                 continue;
             }
-            sample.fault = sample.fault.or_else(|| Some(format!("{kind} {name}: {}", workload.shortfall?)));
+            if let Some(shortfall) = &workload.shortfall {
+                let waits = sampan_readiness::waits_for_peer(&Value::Null, &workload.pods);
+                let cause = if waits { &mut sample.absent_peer } else { &mut sample.fault };
+                cause.get_or_insert_with(|| format!("{kind} {name}: {shortfall}"));
+            }
             // A Job's own limits say how often its pods may fail.
             if !matches!(kind.as_str(), "Job" | "CronJob") {
                 let restarts = |pod: &Value| (text(pod, "/metadata/name").to_owned(), Restarts::of(pod));

@@ -313,6 +313,8 @@ impl Status {
         self.configured = desired.is_configured;
         self.variables_error = desired.variables.as_ref().err().map(|error| chain(error));
         let revision = desired.variables.as_ref().ok().and_then(|variables| self.choose(variables, desired));
+        // As when a change of the variables is taken back. The next plan then goes back from what runs.
+        let is_withdrawn = revision.is_none() && desired.variables.is_ok() && !desired.suspended;
         match &self.next {
             Some(next) if revision.as_ref().is_some_and(|revision| revision.is_same(&next.revision)) => {
                 return Vec::new();
@@ -325,6 +327,14 @@ impl Status {
                     && revision.is_some() =>
             {
                 (self.current, self.owed_hooks) = (Some(next.revision.clone()), next.post_hooks);
+            }
+            // The peer may never return, as when its address is wrong, so the update that corrects it must not wait.
+            Some(next) if next.awaits_peer && (revision.is_some() || is_withdrawn) => {
+                let waiting = next.revision.clone();
+                self.unready = Some(next.message.clone());
+                self.owed_hooks = next.post_hooks;
+                self.probation = None;
+                self.make_current(&waiting);
             }
             Some(next) if next.has_switched() => return Vec::new(),
             _ => {}
@@ -369,8 +379,9 @@ impl Status {
         let is_seen =
             |next: &&mut Update| next.step == observed.step && next.revision.is_same(&observed.revision);
         let Some(next) = self.next.as_mut().filter(is_seen) else { return Vec::new() };
+        next.awaits_peer = matches!(report, Report::AwaitingPeer(_));
         match (next.step, report) {
-            (_, Report::Pending(message)) => next.message.clone_from(message),
+            (_, Report::Pending(message) | Report::AwaitingPeer(message)) => next.message.clone_from(message),
             (_, Report::Held(message)) => {
                 next.message.clone_from(message);
                 let is_first = next.held_since.is_none();

@@ -423,3 +423,28 @@ fn the_running_bundle_keeps_its_record_when_there_is_no_room_for_another() {
     status.offer(refused, Permission::Newer).unwrap();
     assert_eq!(status.available, Some(bundle("1", Origin::File)));
 }
+
+#[test]
+fn an_update_that_waits_for_a_peer_gives_way_to_its_correction() {
+    for (later_version, later_variables) in [(Some("2"), "typo"), (None, "corrected"), (None, "")] {
+        let mut status = running("1");
+        status.plan(&desired("typo"), NOW);
+        status.next.as_mut().unwrap().begin(Step::Verifying, None, NOW);
+        status.advance(&status.next.clone().unwrap(), &Report::AwaitingPeer("no meter".into()), NOW);
+        let waiting = status.clone();
+        status.plan(&desired("typo"), NOW);
+        status.plan(&Desired { suspended: true, ..desired("typo") }, NOW);
+        assert_eq!(status.next, waiting.next);
+
+        if let Some(version) = later_version {
+            offer(&mut status, version).unwrap();
+        }
+        status.plan(&desired(later_variables), NOW);
+        status.summarize(NOW);
+        assert_ne!(status.phase, "Ready");
+        let (steps, _) = run(&mut status, later_variables, None);
+        assert!(steps.contains(&Step::Applying), "{steps:?}");
+        assert_eq!(version(&status), later_version.or(Some("1")));
+        assert_eq!(status.current.unwrap().variables, later_variables);
+    }
+}

@@ -20,6 +20,9 @@ pub(crate) struct Update {
     /// What the step waits for.
     #[serde(default)]
     pub(crate) message: String,
+    /// Whether its workloads wait for nothing but a peer that is away.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_peer: bool,
     /// When a pod first held the update.
     #[serde(default)]
     pub(crate) held_since: Option<Timestamp>,
@@ -93,6 +96,8 @@ pub(crate) struct Switch {
 pub(crate) enum Report {
     /// The step is not complete, for a reason that may pass.
     Pending(String),
+    /// The workloads wait for a peer that is away. There is no verdict until it returns.
+    AwaitingPeer(String),
     /// Pods hold the update.
     Held(String),
     /// The nodes have the images; with the plain names of those that are to be pinned.
@@ -122,6 +127,7 @@ impl Update {
             step,
             since,
             message: String::new(),
+            awaits_peer: false,
             held_since: None,
             snapshot: String::new(),
             post_hooks: None,

@@ -218,7 +218,7 @@ impl<'a> Worker<'a> {
         let mut pause = (age / 10).clamp(shortest, self.max_pause());
         let is_trial = matches!(next.step, Step::Verifying | Step::Restoring) && !status.is_overdue();
         let is_timed = is_trial || next.hooks.is_some();
-        if is_timed {
+        if is_timed && !next.awaits_peer {
             pause = pause.min(TRIAL_PAUSE);
         }
         let report = Box::pin(self.work(&status, next, &mut pause)).await.unwrap_or_else(|report| report);
@@ -439,14 +439,18 @@ impl<'a> Worker<'a> {
             release.replace_stuck_pods(targets).await?;
             min_ready = Duration::ZERO;
         }
-        let sample = release.sample(targets, &next.exempt).await?;
+        let mut sample = release.sample(targets, &next.exempt).await?;
+        if next.step == Step::Restoring {
+            // A rollback ends after the time limit whatever keeps its workloads from being ready.
+            sample.fault = sample.fault.or(sample.absent_peer.take());
+        }
         let restarts = sample.restarts.clone();
         let report = self.observe_trial(next, sample, min_ready);
         if next.step != Step::Verifying {
             return Ok(report);
         }
         // The statuses of a node that has lost its link stay as they were for minutes, and waves go on by this verdict.
-        let is_verdict = !matches!(report, Report::Pending(_));
+        let is_verdict = !matches!(report, Report::Pending(_) | Report::AwaitingPeer(_));
         let progress = if report == Report::Done || self.age() > DELIVERY_TIME {
             Progress::Applied
         } else {

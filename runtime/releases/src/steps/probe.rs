@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use sampan_manifests::Target;
-use sampan_readiness::{owns, pod_selector, readiness};
+use sampan_readiness::{owns, pod_selector, readiness, waits_for_peer};
 use sampan_util::error::chain;
 use serde_json::Value;
 
@@ -73,7 +73,9 @@ impl Release {
             let Some(why) = readiness(&live, &pods).cause().map(|cause| format!("{target}: {cause}")) else {
                 continue;
             };
-            if counts && sample.fault.is_none() {
+            if counts && waits_for_peer(&live, &pods) {
+                sample.absent_peer.get_or_insert_with(|| why.clone());
+            } else if counts && sample.fault.is_none() {
                 let nodes = match &nodes {
                     Some(nodes) => nodes,
                     None => nodes.insert(self.nodes().await?),
@@ -96,7 +98,8 @@ impl Release {
             sample.unready.get_or_insert(why);
         }
         // A site's nodes are asked by their guards, and thousands of metered links must not pay for each restart.
-        if sample.fault.is_none() && sample.delay.is_none() && self.site.is_none() {
+        let has_cause = sample.fault.is_some() || sample.delay.is_some() || sample.absent_peer.is_some();
+        if !has_cause && self.site.is_none() {
             sample.delay = Box::pin(self.confirm(ready_pods)).await;
             sample.is_unconfirmed = sample.delay.is_some();
             sample.unready = sample.unready.or_else(|| sample.delay.clone());

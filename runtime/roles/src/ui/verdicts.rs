@@ -90,7 +90,16 @@ async fn verdict(api: &Applier, object: &Value) -> Value {
         Readiness::Failed(_) => "Failed",
     };
     let (namespace, name) = (text(object, "/metadata/namespace"), text(object, "/metadata/name"));
-    json!({"namespace": namespace, "name": name, "state": state, "cause": verdict.cause()})
+    let mut described =
+        json!({"namespace": namespace, "name": name, "state": state, "cause": verdict.cause()});
+    // The cause of a pod that is not ready names its problems already.
+    if verdict.is_ready()
+        && let Some(problem) = sampan_readiness::problem(object)
+        && let Some(fields) = described.as_object_mut()
+    {
+        fields.insert("problem".to_owned(), problem.into());
+    }
+    described
 }
 
 #[cfg(test)]

@@ -96,6 +96,7 @@ mod tests {
             devices: vec![],
             resources: sampan_cri::ContainerResources::default(),
             sub_paths: Vec::new(),
+            persistent_mounts: Vec::new(),
             memory_volumes: None,
             priority: 0,
             ports: vec![],

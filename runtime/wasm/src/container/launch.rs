@@ -11,6 +11,7 @@ use sampan_images::ImageConfig;
 use super::command_line::{ImageDefaults, arguments, environment, working_directory};
 use super::commands::MAIN;
 use super::grants::Grants;
+use super::state_directory;
 use crate::account::FileThreads;
 use crate::fs::{Handle, MaterialisedFiles, Volume, inside};
 
@@ -60,6 +61,7 @@ impl Launch {
         if working_dir != "/" && !environment.iter().any(|(name, _)| name == "PWD") {
             environment.push(("PWD".to_owned(), working_dir.clone()));
         }
+        environment.extend(state_directory::variables(&environment, &config.mounts));
         Self {
             number: MAIN,
             arguments: arguments(config, image),

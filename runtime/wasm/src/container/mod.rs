@@ -12,6 +12,7 @@ pub(crate) mod host_ports;
 mod launch;
 pub(crate) mod profile;
 pub(crate) mod requests;
+pub(crate) mod state_directory;
 
 use std::io;
 use std::path::PathBuf;
@@ -104,6 +105,7 @@ pub(crate) struct Container {
     pub has_sessions: AtomicBool,
     /// Set before it is asked to end, if it will not run again.
     pub succession: OnceLock<Succession>,
+    warned: state_directory::Warned,
 }
 
 /// What a container is created from, beside its configuration.
@@ -166,6 +168,7 @@ impl Container {
             traffic: Traffic::default(),
             has_sessions: AtomicBool::new(false),
             succession: OnceLock::new(),
+            warned: state_directory::Warned::default(),
         }
     }
 

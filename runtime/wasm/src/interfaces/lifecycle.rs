@@ -1,13 +1,17 @@
 //! `sampan:lifecycle`: notifies a guest of the request to end its container (WASI has no signals), and lets it
-//! declare whether it is ready and whether it holds updates.
+//! declare whether it is ready, whether it holds updates, and what is wrong.
 
+use std::path::Path;
+
+use sampan_cri::ProblemCause;
 use tokio_util::sync::CancellationToken;
 use wasmtime::Result;
 use wasmtime::component::{Accessor, HasSelf, Resource};
 use wasmtime_wasi::p2::{DynPollable, Pollable, subscribe};
 
-use self::bindings::sampan::lifecycle::{readiness, shutdown, updates};
+use self::bindings::sampan::lifecycle::{problems, readiness, shutdown, updates};
 use crate::guest::Guest;
+use crate::guest::problems::one_line;
 
 /// The types and traits that wasmtime generates.
 #[allow(unreachable_pub, dead_code, reason = "generated code")]
@@ -15,6 +19,7 @@ pub(super) mod bindings {
     wasmtime::component::bindgen!({
         path: "../../sdk/wit",
         interfaces: "
+            import sampan:lifecycle/problems@0.1.0;
             import sampan:lifecycle/readiness@0.1.0;
             import sampan:lifecycle/shutdown@0.1.0;
             import sampan:lifecycle/updates@0.1.0;
@@ -77,6 +82,34 @@ impl updates::Host for Guest {
             wasmtime::bail!("the container's own program does not import sampan:lifecycle/updates");
         };
         host.lifecycle.hold_updates(held);
+        Ok(())
+    }
+}
+
+impl problems::Host for Guest {
+    async fn report(&mut self, reason: String, cause: problems::Cause, message: String) -> Result<()> {
+        let Some(host) = &self.host else {
+            wasmtime::bail!("the container's own program does not import sampan:lifecycle/problems");
+        };
+        let cause = match cause {
+            problems::Cause::Settings => ProblemCause::Settings,
+            problems::Cause::Peer => ProblemCause::Peer,
+            problems::Cause::Other => ProblemCause::Other,
+        };
+        host.problems.report(&reason, cause, &message, self.container());
+        Ok(())
+    }
+
+    async fn clear(&mut self, reason: String) -> Result<()> {
+        if let Some(host) = &self.host {
+            host.problems.clear(&reason, self.container());
+        }
+        Ok(())
+    }
+
+    async fn keeps_data(&mut self, directory: String, what: String) -> Result<()> {
+        let directory = Path::new(self.launch.working_dir()).join(one_line(&directory));
+        self.container().check_persistence(&directory, &one_line(&what));
         Ok(())
     }
 }

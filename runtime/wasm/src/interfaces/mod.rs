@@ -51,6 +51,7 @@ const INTERFACES: &[(&str, Define)] = &[
     ("sampan:device/i2c-bus@0.1.0", define!(device::bindings::sampan::device::i2c_bus)),
     ("sampan:device/serial@0.1.0", define!(device::bindings::sampan::device::serial)),
     ("sampan:lan/udp@0.1.0", define!(lan::bindings::sampan::lan::udp)),
+    ("sampan:lifecycle/problems@0.1.0", define!(lifecycle::bindings::sampan::lifecycle::problems)),
     (READINESS, define!(lifecycle::bindings::sampan::lifecycle::readiness)),
     (
         SHUTDOWN,

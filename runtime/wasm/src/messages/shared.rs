@@ -50,7 +50,10 @@ impl Shared {
 
     /// Connects to the broker.
     pub(super) async fn connect(&self, session: &Session) -> Result<Link, Error> {
-        Link::connect(self.container(), &self.launch, &self.settings.broker, session).await
+        let link = Link::connect(self.container(), &self.launch, &self.settings.broker, session).await;
+        let absence = link.as_ref().err().filter(|error| error.is_outage()).map(Error::to_string);
+        self.callee.status.set_absent_broker(absence.as_deref());
+        link
     }
 
     /// Reports that a connection could not be made.

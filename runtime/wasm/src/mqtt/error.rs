@@ -109,6 +109,15 @@ pub(crate) enum Refusal {
 }
 
 impl Error {
+    /// Whether the broker is away, rather than the container's settings being wrong.
+    pub(crate) fn is_outage(&self) -> bool {
+        let Self::Unreachable(error) = self else { return false };
+        !matches!(
+            error,
+            ConnectionError::Tls { .. } | ConnectionError::Dial { cause: DialError::Prohibited, .. }
+        )
+    }
+
     /// The error for a broker to which no connection could be made.
     pub(super) fn dial(broker: &Broker, cause: DialError) -> Self {
         ConnectionError::Dial { broker: broker.to_string(), cause }.into()

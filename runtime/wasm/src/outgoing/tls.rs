@@ -2,7 +2,9 @@
 
 use std::io;
 
-use sampan_http::tls::{Authorities, ClientIdentity, ServerIdentityError, TlsError, Trust, client_config};
+use sampan_http::tls::{
+    Authorities, ClientIdentity, ServerIdentityError, ServerNames, TlsError, Trust, client_config,
+};
 use tokio_rustls::rustls::{self, ClientConfig};
 
 /// The most bytes of all settings together.
@@ -28,6 +30,8 @@ pub(crate) enum TlsConfigError {
     TooLarge,
     #[error("an ALPN protocol name must have 1 to 255 bytes")]
     InvalidAlpn,
+    #[error("a certificate with any name is accepted only from a CA that is named")]
+    AnyNameWithoutCa,
     #[error(transparent)]
     Pem(#[from] TlsError),
     #[error(transparent)]
@@ -55,8 +59,19 @@ impl Settings {
         if self.insecure {
             return Ok(Some(Trust::Any));
         }
-        let authorities = self.authorities.as_deref().map(Authorities::from_pem).transpose();
-        Ok(authorities?.map(Trust::from))
+        let authorities = self.authorities.as_deref().map(Authorities::from_pem).transpose()?;
+        Ok(authorities.map(|authorities| Trust::Private(authorities.into(), ServerNames::Own)))
+    }
+
+    /// The configuration that accepts each server whose certificate one of its CAs has signed.
+    pub(crate) fn config_for_any_name(&self) -> Result<ClientConfig, TlsConfigError> {
+        match self.trust()? {
+            Some(Trust::Private(authorities, _)) => {
+                self.config(Trust::Private(authorities, ServerNames::Any))
+            }
+            Some(trust) => self.config(trust),
+            None => Err(TlsConfigError::AnyNameWithoutCa),
+        }
     }
 
     /// The configuration with the other settings; an error names the one that is invalid.

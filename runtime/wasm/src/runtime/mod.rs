@@ -506,6 +506,11 @@ impl ContainerRuntime for WasmRuntime {
         linked.host.as_ref().is_some_and(|host| !host.lifecycle.is_ready())
     }
 
+    fn problems(&self, id: &ContainerId) -> Vec<sampan_cri::Problem> {
+        let Ok(linked) = self.inner.linked(id) else { return Vec::new() };
+        linked.host.as_ref().map(|host| host.problems.published()).unwrap_or_default()
+    }
+
     async fn stops_promptly(&self, id: &ContainerId) -> bool {
         let Ok(linked) = self.inner.linked(id) else { return true };
         linked.stops_promptly().await

@@ -98,6 +98,7 @@ fn container(image_id: String) -> ContainerConfig {
         devices: Vec::new(),
         resources: Default::default(),
         sub_paths: Vec::new(),
+        persistent_mounts: Vec::new(),
         memory_volumes: None,
         priority: 0,
         ports: Vec::new(),

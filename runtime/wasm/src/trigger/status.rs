@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use sampan_cri::ProblemCause;
 
 use crate::container::Container;
 use crate::guest::{HostState, Instantiator};
@@ -13,6 +14,8 @@ use crate::guest::{HostState, Instantiator};
 const EVENT_INTERVAL: Duration = Duration::from_secs(60);
 /// The most characters of an event's message; guests choose a part of it.
 const MAX_EVENT_CHARS: usize = 1024;
+/// The reason of the problem with a broker that is away.
+const ABSENT_BROKER: &str = "BrokerUnreachable";
 
 /// See the module's description.
 pub(crate) struct Status {
@@ -85,6 +88,17 @@ impl Status {
         self.last_events.lock().insert(reason, Instant::now());
         let summary: String = message.chars().take_while(|c| *c != '\n').take(MAX_EVENT_CHARS).collect();
         self.container.account.event(reason, &summary);
+    }
+
+    /// Reports a broker that is away as a problem of the container; `None` ends that problem.
+    pub(crate) fn set_absent_broker(&self, message: Option<&str>) {
+        let Some(host) = &self.host else { return };
+        match message {
+            Some(message) => {
+                host.problems.report(ABSENT_BROKER, ProblemCause::Peer, message, &self.container)
+            }
+            None => host.problems.clear(ABSENT_BROKER, &self.container),
+        }
     }
 
     fn change_outages(&self, change: fn(usize) -> usize) {

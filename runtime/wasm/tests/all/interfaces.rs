@@ -114,6 +114,28 @@ async fn guests_stores_last_as_long_as_their_volume_and_are_shared_atomically() 
 }
 
 #[tokio::test]
+async fn a_store_that_is_written_on_no_claim_gets_one_warning() {
+    let mut guest = Guest::new().mount("claim", "/data");
+    guest.config.persistent_mounts = vec!["/data".into()];
+    let mut events = guest.node.runtime.events();
+    guest.check(&[("get a", "None")]).await;
+    guest.check(&[("set a 1", "()"), ("set a 2", "()"), ("keeps /data/log", "()")]).await;
+    guest.config.env = vec![("SAMPAN_STATE_DIR".into(), "/data".into())];
+    guest.check(&[("set a 3", "()")]).await;
+    assert_eq!(fs::read(guest.node.path("claim/keyvalue/default/a")).unwrap(), b"3");
+
+    let mut warnings = Vec::new();
+    while let Some(Some(event)) = futures::FutureExt::now_or_never(events.next()) {
+        if let ContainerEvent::Warning { reason, message, .. } = event {
+            warnings.push(format!("{reason}: {message}"));
+        }
+    }
+    let expected = "DataNotPersistent: The container keeps a key-value store in /var/lib/keyvalue/default, which is on no \
+                    claim and is lost with the container; mount a PersistentVolumeClaim there";
+    assert_eq!(warnings, [expected]);
+}
+
+#[tokio::test]
 async fn guests_follow_their_configuration_declare_readiness_and_know_their_grace() {
     let mut guest = Guest::new().mount("config", "/etc/config");
     let id =

@@ -261,6 +261,7 @@ pub(crate) fn container(image_id: &str) -> ContainerConfig {
         devices: vec![],
         resources: ContainerResources::default(),
         sub_paths: Vec::new(),
+        persistent_mounts: Vec::new(),
         memory_volumes: None,
         priority: 0,
         ports: vec![],

@@ -12,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use percent_encoding::percent_decode_str;
 
+use crate::container::state_directory::StateKind;
 use crate::container::{Container, Launch};
 use crate::fs::{Handle, inside};
 use crate::interfaces::store::files::{MAX_NAME_BYTES, encode, encode_in, remove};
@@ -45,7 +46,7 @@ pub(super) struct PartialObject {
 }
 
 fn root(launch: &Launch) -> &Path {
-    Path::new(launch.variable("SAMPAN_BLOB_DIR").unwrap_or("/var/lib/blobstore"))
+    Path::new(StateKind::OBJECTS.directory(launch))
 }
 
 pub(super) fn file_name(name: &str) -> io::Result<String> {
@@ -79,6 +80,7 @@ pub(super) fn created_at(file: &Metadata) -> u64 {
 impl Bucket {
     pub(super) fn new(container: &Container, name: String) -> io::Result<Self> {
         let launch = container.launched()?.clone();
+        container.check_persistence(root(&launch), StateKind::OBJECTS.description);
         Ok(Self { path: root(&launch).join(file_name(&name)?), launch, name })
     }
 

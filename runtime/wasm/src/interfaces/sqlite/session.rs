@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::protocol::{Failure, Request, Response, State, Table};
 use crate::account::InstanceAccount;
+use crate::container::state_directory::StateKind;
 use crate::container::{Container, Launch};
 use crate::fs::{Handle, inside, lock};
 use crate::guest::HostState;
@@ -66,8 +67,9 @@ impl Session {
         let descriptor = container.account.take_descriptors(1).map_err(io::Error::other);
         let launch = container.launched()?.clone();
         let stem = encode(if label.is_empty() { "default" } else { label });
-        let directory = launch.variable("SAMPAN_SQLITE_DIR").unwrap_or("/var/lib/sqlite").to_owned();
+        let directory = StateKind::DATABASES.directory(&launch).to_owned();
         let path = format!("{directory}/{stem}.db");
+        container.check_persistence(directory.as_ref(), StateKind::DATABASES.description);
         let name = format!("{stem}.db");
         let database = launch.blocking(move |launch| open_file(launch, directory.as_ref(), &name)).await;
         let database =

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use wasmtime::component::Resource;
 
 use super::push_resource;
+use crate::container::state_directory::StateKind;
 use crate::container::{Container, Launch};
 use crate::fs::{Handle, inside, lock};
 use crate::guest::Guest;
@@ -26,18 +27,19 @@ type Entry = (String, Option<Vec<u8>>);
 #[derive(Clone)]
 #[allow(unreachable_pub, reason = "the generated bindings export it")]
 pub struct Bucket {
+    container: Arc<Container>,
     launch: Arc<Launch>,
     /// Its directory in the container.
     path: Arc<Path>,
 }
 
 impl Bucket {
-    fn open(container: &Container, name: &str) -> io::Result<Self> {
+    fn open(container: &Arc<Container>, name: &str) -> io::Result<Self> {
         let launch = container.launched()?.clone();
-        let root = Path::new(launch.variable("SAMPAN_STORE_DIR").unwrap_or("/var/lib/keyvalue"));
+        let root = Path::new(StateKind::STORES.directory(&launch));
         let name = if name.is_empty() { "default" } else { name };
         let path = root.join(files::directory_name(name)?).into();
-        Ok(Self { launch, path })
+        Ok(Self { container: container.clone(), launch, path })
     }
 
     /// Runs `work` on the directory; a store without one is empty.
@@ -56,6 +58,8 @@ impl Bucket {
 
     /// The directory, locked against the writers of all containers until it is closed.
     async fn lock(&self) -> io::Result<Arc<Handle>> {
+        // The volume of a single store may be mounted below the directory of all.
+        self.container.check_persistence(&self.path, StateKind::STORES.description);
         let path = self.path.clone();
         let named = |error| io::Error::other(format!("{} cannot be written: {error}", self.path.display()));
         let directory = self

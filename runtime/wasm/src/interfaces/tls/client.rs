@@ -22,6 +22,12 @@ fn connection(server: String, config: ClientConfig) -> io::Result<ClientConnecti
     Ok(connection)
 }
 
+impl From<Settings> for tls::Settings {
+    fn from(Settings { authorities, identity, alpn, insecure }: Settings) -> Self {
+        Self { authorities, identity, alpn, insecure }
+    }
+}
+
 impl client::Host for Guest {}
 
 impl client::HostSession for Guest {
@@ -30,10 +36,17 @@ impl client::HostSession for Guest {
         server: String,
         settings: Settings,
     ) -> Result<Result<Resource<Session>, String>> {
-        let Settings { authorities, identity, alpn, insecure } = settings;
-        let settings = tls::Settings { authorities, identity, alpn, insecure };
         let client = self.container().http_client()?;
-        let config = client.tls_config(&settings).await.map_err(wit_error);
+        let config = client.tls_config(&settings.into()).await.map_err(wit_error);
+        push_resource(self, config.and_then(|config| connection(server, config).map_err(wit_error)))
+    }
+
+    async fn open_for_any_name(
+        &mut self,
+        server: String,
+        settings: Settings,
+    ) -> Result<Result<Resource<Session>, String>> {
+        let config = tls::Settings::from(settings).config_for_any_name().map_err(wit_error);
         push_resource(self, config.and_then(|config| connection(server, config).map_err(wit_error)))
     }
 
