@@ -35,7 +35,7 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
     (verdicts?.all ?? []).filter(({ cause }) => cause).map((verdict) => ({ kind, verdict })),
   );
   const problems = (verdicts?.all ?? []).filter(({ problem }) => problem).map((verdict) => ({ kind: pods, verdict }));
-const counts = {
+  const counts = {
     Running: verdicts && items.filter((pod) => !ended(pod) && verdicts.of(pod)?.state === "Ready").length,
     "Not ready": verdicts && notReady.filter(({ kind }) => kind === pods).length,
     Ended: items.filter(ended).length,

@@ -6,3 +6,5 @@ pub const PROBLEM: &str = "sampan.dev/Problem";
 pub const INVALID_SETTINGS: &str = "sampan.dev/InvalidSettings";
 /// The pod is not ready, and each container that is not reports a peer that is away.
 pub const WAITING_FOR_PEER: &str = "sampan.dev/WaitingForPeer";
+/// All three.
+pub const CONDITIONS: [&str; 3] = [PROBLEM, INVALID_SETTINGS, WAITING_FOR_PEER];

@@ -16,4 +16,4 @@ pub use object::{node_readiness, readiness};
 pub use pod::{INTERRUPTED, has_invalid_settings, pod_readiness, problem, restarts, runtime_readiness};
 pub use template::template_hash;
 pub use verdict::{Readiness, SETTLE};
-pub use workload::{owns, pod_selector, waits_for_peer};
+pub use workload::{owns, pod_selector, pods_wait_for_peer, waits_for_peer};

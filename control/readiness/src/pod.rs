@@ -41,12 +41,16 @@ pub fn pod_readiness(pod: &Value) -> Readiness {
 
 /// The problems that a pod's programs report, as one line.
 pub fn problem(pod: &Value) -> Option<String> {
+    // The servers may have ended the pod while its node was silent.
+    if matches!(text(pod, "/status/phase"), "Succeeded" | "Failed") {
+        return None;
+    }
     condition_with(pod, PROBLEM, "True").map(|condition| explain(condition, "it reports a problem"))
 }
 
 /// Whether one of the problems that a pod's programs report is with its own settings.
 pub fn has_invalid_settings(pod: &Value) -> bool {
-    is(pod, INVALID_SETTINGS)
+    is(pod, INVALID_SETTINGS) && problem(pod).is_some()
 }
 
 /// The readiness of a pod without regard to the problems that its programs report. It tells whether the node does its

@@ -87,14 +87,25 @@ pub(crate) fn workload(object: &Value, pods: &[Value]) -> Readiness {
 /// Whether all that keeps an object's pods from being ready is a peer that is away, such as a broker or a device. `pods`
 /// are its own; a Pod is its own.
 pub fn waits_for_peer(object: &Value, pods: &[Value]) -> bool {
+    let newest = if text(object, "/kind") == "Deployment" { newest_hash(object) } else { None };
+    let (current, outdated): (Vec<_>, Vec<_>) =
+        pods.iter().partition(|pod| is_current(object, pod, newest.as_deref()));
+    pods_wait_for_peer(current, outdated)
+}
+
+/// The same for the pods of a workload's newest revision, and those that a rollout will replace.
+pub fn pods_wait_for_peer<'a>(
+    current: impl IntoIterator<Item = &'a Value>,
+    outdated: impl IntoIterator<Item = &'a Value>,
+) -> bool {
     let is_unready = |pod: &&Value| {
         !is_deleted(pod) && text(pod, "/status/phase") != "Failed" && !pod_readiness(pod).is_ready()
     };
-    let newest = if text(object, "/kind") == "Deployment" { newest_hash(object) } else { None };
-    let (current, outdated): (Vec<_>, Vec<_>) =
-        pods.iter().filter(is_unready).partition(|pod| is_current(object, pod, newest.as_deref()));
+    let mut unready: Vec<_> = current.into_iter().filter(is_unready).collect();
     // A rollout that waits for a new pod replaces the old ones later, whatever is wrong with them.
-    let unready = if current.is_empty() { outdated } else { current };
+    if unready.is_empty() {
+        unready.extend(outdated.into_iter().filter(is_unready));
+    }
     !unready.is_empty() && unready.iter().all(|pod| is(pod, sampan_api::problems::WAITING_FOR_PEER))
 }
 

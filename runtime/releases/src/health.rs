@@ -185,6 +185,13 @@ pub(crate) struct Clock {
     starts: u64,
 }
 
+impl Clock {
+    /// The clock of a trial that was interrupted while it stood, which costs no step.
+    pub(crate) fn stopped(self) -> Self {
+        Self { seconds: self.seconds.saturating_sub(CLOCK_STEP), ..self }
+    }
+}
+
 /// What this leader has seen of the workloads during a step.
 pub(crate) struct Trial {
     /// The clock when it began to watch.

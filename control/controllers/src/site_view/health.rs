@@ -98,7 +98,11 @@ impl Workloads {
         let foreign = nodes.iter().flat_map(|node| self.pods.on_node(&node.name_any())).filter(is_foreign);
         let bare = namespaces.iter().flat_map(|namespace| self.pods.without_controller(namespace));
         let mut pods: Vec<_> = foreign.chain(bare).filter(|pod| should_be_ready_but_is_not(pod)).collect();
+        // The counts of a workload do not show a pod with invalid settings, which stays in its Services.
+        let all = nodes.iter().flat_map(|node| self.pods.on_node(&node.name_any()));
+        pods.extend(all.filter(|pod| has_invalid_settings(pod)));
         pods.sort_by_key(|pod| (pod.namespace(), pod.name_any()));
+        pods.dedup_by_key(|pod| (pod.namespace(), pod.name_any()));
         pods.truncate(MAX_EXAMINED);
         pods
     }
@@ -108,6 +112,11 @@ impl Workloads {
         let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, &kind);
         Ok(api.list(&selection.limit(MAX_PODS)).await?.items.iter().map(|pod| json!(pod)).collect())
     }
+}
+
+fn has_invalid_settings(pod: &CachedPod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == sampan_api::problems::INVALID_SETTINGS)
 }
 
 /// Pods that have ended or are ending, and those of Jobs, which come and go, say nothing about a site.

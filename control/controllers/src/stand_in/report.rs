@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::workload::Share;
 
 /// The conditions of a pod that its node sets. Others, such as readiness gates, may have changed at the servers.
-const NODE_CONDITIONS: [&str; 10] = [
+const NODE_CONDITIONS: [&str; 7] = [
     "PodReadyToStartContainers",
     "Initialized",
     "ContainersReady",
@@ -17,9 +17,6 @@ const NODE_CONDITIONS: [&str; 10] = [
     "PodResizePending",
     "PodResizeInProgress",
     sampan_api::next_images::CONDITION,
-    sampan_api::problems::PROBLEM,
-    sampan_api::problems::INVALID_SETTINGS,
-    sampan_api::problems::WAITING_FOR_PEER,
 ];
 
 /// See the module. The servers take identities and statuses from it, but never the spec of a pod or a Job.
@@ -59,6 +56,7 @@ pub fn status_patch(pod: &Pod) -> Value {
     let mut status = pod.status.clone().unwrap_or_default();
     let is_own = |kind: &str, reason: Option<&str>| {
         NODE_CONDITIONS.contains(&kind)
+            || sampan_api::problems::CONDITIONS.contains(&kind)
             || (kind == "DisruptionTarget" && reason == Some("TerminationByKubelet"))
     };
     let mut conditions = Vec::new();
@@ -69,6 +67,12 @@ pub fn status_patch(pod: &Pod) -> Value {
                 "type": one.type_, "status": one.status, "reason": one.reason, "message": one.message,
                 "lastTransitionTime": one.last_transition_time, "observedGeneration": one.observed_generation,
             }));
+        }
+    }
+    // A problem may have ended while the node had no server.
+    for kind in sampan_api::problems::CONDITIONS {
+        if conditions.iter().all(|condition| condition.get("type").and_then(Value::as_str) != Some(kind)) {
+            conditions.push(json!({"$patch": "delete", "type": kind}));
         }
     }
     let mut status = json!(status);

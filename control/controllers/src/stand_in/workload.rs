@@ -259,6 +259,17 @@ impl Workload {
 }
 
 impl Share {
+    /// Whether all that keeps the workload's pods on this node from being ready is a peer that is away.
+    pub fn waits_for_peer(&self, pods: &[Pod]) -> bool {
+        let described =
+            pods.iter().map(|pod| (serde_json::json!(pod), self.workload.is_outdated(&pod.metadata)));
+        let (outdated, current): (Vec<_>, Vec<_>) = described.partition(|(_, is_outdated)| *is_outdated);
+        sampan_readiness::pods_wait_for_peer(
+            current.iter().map(|(pod, _)| pod),
+            outdated.iter().map(|(pod, _)| pod),
+        )
+    }
+
     /// Why the workload is not ready on this node, given its pods there; `None` if it is.
     pub fn shortfall(&self, pods: &[Pod]) -> Option<String> {
         let workload = &self.workload;

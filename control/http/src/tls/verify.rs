@@ -146,7 +146,7 @@ fn check_common_name(certificate: &X509Certificate<'_>, server: &ServerName<'_>)
     let Some(common_name) = common_name else { return Err(wrong_name(server, Vec::new())) };
     let expected = server.to_str();
     let is_match = match (common_name.strip_prefix("*."), server) {
-        (Some(domain), ServerName::DnsName(_)) => {
+        (Some(domain), ServerName::DnsName(_)) if domain.contains('.') => {
             expected.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
         }
         _ => common_name.eq_ignore_ascii_case(&expected),

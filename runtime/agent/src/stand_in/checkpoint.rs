@@ -42,6 +42,8 @@ pub struct WorkloadState {
     pub name: ObjectName,
     /// Why it is not ready, if it is not.
     pub shortfall: Option<String>,
+    /// Whether the only cause is a peer that is away.
+    pub waits_for_peer: bool,
     /// Whether the node holds the images and objects of its templates.
     pub is_supplied: bool,
     /// Its pods that are not being deleted.
@@ -88,6 +90,7 @@ impl StandIn {
                 name: name_of(&delegation),
                 is_supplied: self.supplies(&share) == Some(Supplies::All),
                 shortfall: share.shortfall(&own),
+                waits_for_peer: share.waits_for_peer(&own),
                 pods: staying.map(|pod| json!({"metadata": pod.metadata, "status": pod.status})).collect(),
             });
         }

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, is_ready, sampan};
-use crate::releases::{RELEASE, Site, Vendor};
+use crate::releases::{Site, Vendor};
 
 const GUEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/sdkguest.wasm");
 
@@ -98,9 +98,8 @@ async fn a_release_is_rolled_back_for_its_settings_but_never_for_a_peer() {
     assert_eq!(apply("1", &["problem Away peer no-cloud", "ready true", "stop"], &["--wait"]), None);
 
     site.configure(json!({"readyTimeout": "8s"})).await;
-    assert_eq!(apply("2", &["problem Away peer no-meter", "stop"], &[]), None);
-    site.until(RELEASE, &|release| release["status"]["next"]["awaitsPeer"] == true).await;
-    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    let late = apply("2", &["problem Away peer no-meter", "stop"], &["--wait"]).unwrap();
+    assert!(late.contains("Away: no-meter"), "{late}");
     assert_eq!(current(&site.reaches("Verifying", "Away: no-meter").await), "1");
 
     // The next version does not wait for the peer of the one before.

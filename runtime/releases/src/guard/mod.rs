@@ -239,8 +239,7 @@ impl Guard {
                 continue;
             }
             if let Some(shortfall) = &workload.shortfall {
-                let waits = sampan_readiness::waits_for_peer(&Value::Null, &workload.pods);
-                let cause = if waits { &mut sample.absent_peer } else { &mut sample.fault };
+                let cause = if workload.waits_for_peer { &mut sample.absent_peer } else { &mut sample.fault };
                 cause.get_or_insert_with(|| format!("{kind} {name}: {shortfall}"));
             }
             // A Job's own limits say how often its pods may fail.

@@ -313,8 +313,17 @@ impl Status {
         self.configured = desired.is_configured;
         self.variables_error = desired.variables.as_ref().err().map(|error| chain(error));
         let revision = desired.variables.as_ref().ok().and_then(|variables| self.choose(variables, desired));
-        // As when a change of the variables is taken back. The next plan then goes back from what runs.
-        let is_withdrawn = revision.is_none() && desired.variables.is_ok() && !desired.suspended;
+        let is_wanted =
+            |next: &Update| revision.as_ref().is_some_and(|wanted| wanted.is_same(&next.revision));
+        let is_replaced = |next: &Update| revision.is_some() || self.is_withdrawn(next, desired);
+        if let Some(next) = &self.next
+            && next.awaits_peer
+            && self.fallback().is_some()
+            && !is_wanted(next)
+            && is_replaced(next)
+        {
+            return self.abandon(now);
+        }
         match &self.next {
             Some(next) if revision.as_ref().is_some_and(|revision| revision.is_same(&next.revision)) => {
                 return Vec::new();
@@ -328,14 +337,7 @@ impl Status {
             {
                 (self.current, self.owed_hooks) = (Some(next.revision.clone()), next.post_hooks);
             }
-            // The peer may never return, as when its address is wrong, so the update that corrects it must not wait.
-            Some(next) if next.awaits_peer && (revision.is_some() || is_withdrawn) => {
-                let waiting = next.revision.clone();
-                self.unready = Some(next.message.clone());
-                self.owed_hooks = next.post_hooks;
-                self.probation = None;
-                self.make_current(&waiting);
-            }
+
             Some(next) if next.has_switched() => return Vec::new(),
             _ => {}
         }
@@ -344,6 +346,30 @@ impl Status {
             revision.map(|revision| Update { has_leftovers, ..Update::new(revision, Step::Preparing, now) });
         let begun = self.next.as_ref().map(|next| format!("Preparing {}", self.describe(&next.revision)));
         begun.map(|message| PendingEvent::normal("Preparing", message)).unwrap_or_default()
+    }
+
+    /// Whether nobody wants an update any more for which nothing else is wanted either, as when a change of the variables
+    /// is taken back. A site also loses its candidate while the rollout is stopped, which withdraws no bundle.
+    fn is_withdrawn(&self, next: &Update, desired: &Desired) -> bool {
+        let is_same_bundle = |current: &Revision| current.bundle.digest == next.revision.bundle.digest;
+        desired.variables.is_ok()
+            && !desired.suspended
+            && (self.site.is_none() || self.current.as_ref().is_some_and(is_same_bundle))
+    }
+
+    /// Ends an update that waits for a peer, which may never return, as when its address is wrong. It has no verdict, so
+    /// it neither counts as failed nor may be what a later update goes back to.
+    fn abandon(&mut self, now: Timestamp) -> Vec<PendingEvent> {
+        let Some(name) = self.next.as_ref().map(|next| self.describe(&next.revision)) else {
+            return Vec::new();
+        };
+        if let Some(next) = &mut self.next {
+            next.begin(Step::RollingBack, None, now);
+        }
+        PendingEvent::normal(
+            "Abandoned",
+            format!("Abandoned {name}, which waited for a peer and is no longer wanted"),
+        )
     }
 
     /// The available bundle, or else the running one if its variables have changed.

@@ -92,8 +92,10 @@ impl Status {
         let switched = self.next.as_ref().filter(|next| next.has_switched()).map(|next| &next.revision);
         if is_running && bundle.origin == Origin::Url {
             // The vendor has taken back a later release.
-            let is_installing =
-                |later: &Bundle| switched.is_some_and(|next| next.bundle.digest == later.digest);
+            let awaits_peer = self.next.as_ref().is_some_and(|next| next.awaits_peer);
+            let is_installing = |later: &Bundle| {
+                !awaits_peer && switched.is_some_and(|next| next.bundle.digest == later.digest)
+            };
             self.available.take_if(|later| later.origin == Origin::Url && !is_installing(later));
             return Ok(());
         }

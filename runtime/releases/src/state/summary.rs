@@ -133,6 +133,8 @@ impl Status {
         let under_way = || Progress::Pending(format!("{}: {}", self.phase, self.message));
         if let Some((Rollout::STOPPED, why)) = self.rollout_in_progress().filter(|_| is_next) {
             Progress::Failed(why.to_owned())
+        } else if is_next && self.next.as_ref().is_some_and(|next| next.is_peer_late) {
+            Progress::Unready(self.next.as_ref().map(|next| next.message.clone()).unwrap_or_default())
         } else if is_next && !self.is_overdue() {
             under_way()
         } else if let Some(failure) =

@@ -440,10 +440,9 @@ fn an_update_that_waits_for_a_peer_gives_way_to_its_correction() {
             offer(&mut status, version).unwrap();
         }
         status.plan(&desired(later_variables), NOW);
-        status.summarize(NOW);
-        assert_ne!(status.phase, "Ready");
         let (steps, _) = run(&mut status, later_variables, None);
-        assert!(steps.contains(&Step::Applying), "{steps:?}");
+        assert!(steps.starts_with(&[Step::RollingBack, Step::Restoring]), "{steps:?}");
+        assert!(status.failed.is_empty());
         assert_eq!(version(&status), later_version.or(Some("1")));
         assert_eq!(status.current.unwrap().variables, later_variables);
     }

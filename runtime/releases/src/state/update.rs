@@ -23,6 +23,9 @@ pub(crate) struct Update {
     /// Whether its workloads wait for nothing but a peer that is away.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) awaits_peer: bool,
+    /// Whether they have done so beyond the time limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_peer_late: bool,
     /// When a pod first held the update.
     #[serde(default)]
     pub(crate) held_since: Option<Timestamp>,
@@ -128,6 +131,7 @@ impl Update {
             since,
             message: String::new(),
             awaits_peer: false,
+            is_peer_late: false,
             held_since: None,
             snapshot: String::new(),
             post_hooks: None,
@@ -152,6 +156,8 @@ impl Update {
     pub(super) fn begin(&mut self, step: Step, hooks: Option<Hooks>, now: Timestamp) {
         (self.step, self.hooks, self.since) = (step, hooks, now);
         (self.message, self.clock) = (String::new(), Clock::default());
+        self.awaits_peer = false;
+        self.is_peer_late = false;
     }
 }
 

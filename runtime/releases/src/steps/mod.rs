@@ -218,16 +218,24 @@ impl<'a> Worker<'a> {
         let mut pause = (age / 10).clamp(shortest, self.max_pause());
         let is_trial = matches!(next.step, Step::Verifying | Step::Restoring) && !status.is_overdue();
         let is_timed = is_trial || next.hooks.is_some();
-        if is_timed && !next.awaits_peer {
+        let untimed_pause = pause;
+        if is_timed {
             pause = pause.min(TRIAL_PAUSE);
         }
         let report = Box::pin(self.work(&status, next, &mut pause)).await.unwrap_or_else(|report| report);
+        let awaits_peer = matches!(report, Report::AwaitingPeer(_));
+        let is_peer_late = awaits_peer && (next.is_peer_late || age >= release.spec.ready_timeout());
+        if is_peer_late {
+            // This wait may last for months.
+            pause = untimed_pause;
+        }
         let clock = self.trial.as_ref().filter(|_| is_timed).map(|trial| trial.clock(Instant::now()));
         let mut record = |status: &mut Status, now| {
             if let (Some(clock), Some(recorded)) =
                 (clock, status.next.as_mut().filter(|one| one.since == next.since))
             {
                 recorded.clock = clock;
+                recorded.is_peer_late = is_peer_late;
             }
             status.advance(next, &report, now)
         };
@@ -326,6 +334,8 @@ impl<'a> Worker<'a> {
                                 format!("version {} is restored, but {why}", previous.bundle.version);
                             release.record(PendingEvent { is_warning: true, reason: "NotReady", message });
                         }
+                        // The version has passed its trial before, and the next one must not wait.
+                        Report::AwaitingPeer(_) => {}
                         report => return Ok(report),
                     }
                 }
@@ -439,11 +449,7 @@ impl<'a> Worker<'a> {
             release.replace_stuck_pods(targets).await?;
             min_ready = Duration::ZERO;
         }
-        let mut sample = release.sample(targets, &next.exempt).await?;
-        if next.step == Step::Restoring {
-            // A rollback ends after the time limit whatever keeps its workloads from being ready.
-            sample.fault = sample.fault.or(sample.absent_peer.take());
-        }
+        let sample = release.sample(targets, &next.exempt).await?;
         let restarts = sample.restarts.clone();
         let report = self.observe_trial(next, sample, min_ready);
         if next.step != Step::Verifying {
@@ -471,7 +477,8 @@ impl<'a> Worker<'a> {
     fn observe_trial(&mut self, next: &Update, sample: Sample, min_ready: Duration) -> Report {
         let (limits, now) =
             (Limits { timeout: self.release.spec.ready_timeout(), min_ready }, Instant::now());
-        self.trial.get_or_insert_with(|| Trial::new(next.clock, now)).observe(sample, limits, now)
+        let clock = if next.awaits_peer { next.clock.stopped() } else { next.clock };
+        self.trial.get_or_insert_with(|| Trial::new(clock, now)).observe(sample, limits, now)
     }
 }
 

@@ -23,6 +23,8 @@ const MAX_OBJECTS: usize = 5000;
 pub struct Query {
     /// The path and query of the list's first page.
     list: String,
+    /// The same for the pods in its namespace.
+    pods: String,
 }
 
 impl Query {
@@ -42,7 +44,10 @@ impl Query {
             |pair: &&str| pair.starts_with("labelSelector=") || pair.starts_with("fieldSelector=");
         let selectors = uri.query().unwrap_or_default().split('&').filter(is_selector);
         let selectors: String = selectors.flat_map(|pair| ["&", pair]).collect();
-        Some(Self { list: format!("{root}/{version}{namespace}/{plural}?limit={PAGE}{selectors}") })
+        Some(Self {
+            list: format!("{root}/{version}{namespace}/{plural}?limit={PAGE}{selectors}"),
+            pods: format!("/api/v1{namespace}/pods?limit={PAGE}"),
+        })
     }
 
     /// Reads the objects through `client`. A refusal of the API is passed on.
@@ -63,25 +68,55 @@ impl Query {
 
     async fn verdicts(&self, api: &Applier) -> Result<Vec<Value>, ApplyError> {
         let (mut verdicts, mut path) = (Vec::new(), self.list.clone());
+        let mut misconfigured = None;
         for _ in 0..MAX_OBJECTS / PAGE {
             let page = api.request(Method::GET, &path, None).await?;
-            let next = utf8_percent_encode(text(&page, "/metadata/continue"), NON_ALPHANUMERIC).to_string();
+            let next = next_page(&self.list, &page);
             for object in live::typed_items(page) {
-                verdicts.push(verdict(api, &object).await);
+                if misconfigured.is_none() && sampan_readiness::pod_selector(&object).is_some() {
+                    misconfigured = Some(self.misconfigured_pods(api).await);
+                }
+                verdicts.push(verdict(api, &object, misconfigured.as_deref().unwrap_or_default()).await);
             }
-            if next.is_empty() {
-                break;
-            }
-            path = format!("{}&continue={next}", self.list);
+            let Some(next) = next else { break };
+            path = next;
         }
         Ok(verdicts)
     }
+
+    /// The metadata of the pods that report invalid settings. The counts in their workloads' statuses do not show that.
+    async fn misconfigured_pods(&self, api: &Applier) -> Vec<Value> {
+        let mut found = Vec::new();
+        let mut path = self.pods.clone();
+        for _ in 0..MAX_OBJECTS / PAGE {
+            // The user may not be allowed to list pods.
+            let Ok(page) = api.request(Method::GET, &path, None).await else { break };
+            let pods =
+                live::items(&page, "/items").iter().filter(|pod| sampan_readiness::has_invalid_settings(pod));
+            found.extend(pods.map(|pod| json!({"metadata": pod.get("metadata")})));
+            let Some(next) = next_page(&self.pods, &page) else { break };
+            path = next;
+        }
+        found
+    }
 }
 
-async fn verdict(api: &Applier, object: &Value) -> Value {
+/// The path of the page that follows this one in a list.
+fn next_page(list: &str, page: &Value) -> Option<String> {
+    match text(page, "/metadata/continue") {
+        "" => None,
+        token => Some(format!("{list}&continue={}", utf8_percent_encode(token, NON_ALPHANUMERIC))),
+    }
+}
+
+async fn verdict(api: &Applier, object: &Value, misconfigured: &[Value]) -> Value {
     let mut verdict = readiness(object, &[]);
+    let may_be_own = |pod: &Value| {
+        text(pod, "/metadata/namespace") == text(object, "/metadata/namespace")
+            && sampan_readiness::owns(object, pod)
+    };
     // Pods add the cause. A user who may not list them gets what the object's status says.
-    if !verdict.is_ready() {
+    if !verdict.is_ready() || misconfigured.iter().any(may_be_own) {
         verdict = readiness(object, &live::pods_of(api, object).await.unwrap_or_default());
     }
     let state = match verdict {

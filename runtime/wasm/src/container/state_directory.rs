@@ -81,6 +81,10 @@ fn lifetime(directory: &Path, config: &ContainerConfig) -> Option<&'static str> 
 impl Container {
     /// Records a warning event, once, if data that a guest keeps in this directory does not outlast its pod.
     pub(crate) fn check_persistence(&self, directory: &Path, what: &str) {
+        // The user has chosen which parts outlast the pod.
+        if self.config.persistent_mounts.iter().any(|mount| Path::new(mount).starts_with(directory)) {
+            return;
+        }
         let Some(lifetime) = lifetime(directory, &self.config) else { return };
         let mut warned = self.warned.0.lock();
         if warned.len() >= MAX_WARNINGS || !warned.insert(directory.to_owned()) {

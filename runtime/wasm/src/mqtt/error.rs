@@ -111,11 +111,21 @@ pub(crate) enum Refusal {
 impl Error {
     /// Whether the broker is away, rather than the container's settings being wrong.
     pub(crate) fn is_outage(&self) -> bool {
-        let Self::Unreachable(error) = self else { return false };
-        !matches!(
-            error,
-            ConnectionError::Tls { .. } | ConnectionError::Dial { cause: DialError::Prohibited, .. }
-        )
+        match self {
+            // An unavailable, busy or stopping server, in both versions of MQTT.
+            Self::Refused(Refusal::Connection { code, .. }) => matches!(code, 3 | 0x88 | 0x89 | 0x8b),
+            // A load balancer without a backend ends the connection during the handshake.
+            Self::Unreachable(ConnectionError::Tls { cause, .. }) => matches!(
+                cause.kind(),
+                io::ErrorKind::UnexpectedEof
+                    | io::ErrorKind::ConnectionReset
+                    | io::ErrorKind::BrokenPipe
+                    | io::ErrorKind::TimedOut
+            ),
+            Self::Unreachable(ConnectionError::Dial { cause: DialError::Prohibited, .. }) => false,
+            Self::Unreachable(_) => true,
+            _ => false,
+        }
     }
 
     /// The error for a broker to which no connection could be made.

@@ -34,8 +34,19 @@ pub struct ConnectionWatch {
 #[derive(Clone, Debug)]
 enum State {
     NotTried,
-    Connected { since: Duration },
-    Failing { since: Duration, refusals: u32, error: String },
+    Connected {
+        since: Duration,
+    },
+    /// The connection has ended, and no attempt has failed since.
+    Ended {
+        since: Duration,
+        error: String,
+    },
+    Failing {
+        since: Duration,
+        refusals: u32,
+        error: String,
+    },
 }
 
 impl ConnectionWatch {
@@ -62,10 +73,14 @@ impl ConnectionWatch {
     /// Records that an attempt has not reached the peer, or that the connection has ended.
     pub fn failed(&mut self, now: Duration, error: impl ToString) {
         let since = self.end_connection(now);
-        self.state = State::Failing { since, refusals: 0, error: error.to_string() };
+        let error = error.to_string();
+        self.state = match self.state {
+            State::Connected { .. } => State::Ended { since, error },
+            _ => State::Failing { since, refusals: 0, error },
+        };
     }
 
-    /// Records that the peer has refused the login, or that TLS has failed.
+    /// Records that the peer has refused the login, or that a certificate is not accepted.
     pub fn refused(&mut self, now: Duration, error: impl ToString) {
         let earlier = match self.state {
             State::Failing { refusals, .. } => refusals,
@@ -83,24 +98,30 @@ impl ConnectionWatch {
                 let message = format!("{peer} refuses the connection: {error}; {}", self.if_refused);
                 Some(Problem::new("ConnectionRefused", Cause::Settings, message))
             }
-            State::Failing { since, error, .. } if now.saturating_sub(*since) >= PATIENCE => {
+            // The pauses of a client that is thrown out grow long, although its peer is there.
+            State::Ended { .. } if self.early_ends >= EARLY_ENDS => Some(self.unstable()),
+            State::Ended { since, error } | State::Failing { since, error, .. }
+                if now.saturating_sub(*since) >= PATIENCE =>
+            {
                 let message = format!("{peer} cannot be reached: {error}; {}", self.if_unreachable);
                 Some(Problem::new("PeerUnreachable", Cause::Peer, message))
             }
             State::Connected { since } if now.saturating_sub(*since) >= STABLE => None,
-            _ if self.early_ends >= EARLY_ENDS => {
-                let message = format!("the connection to {peer} ends again and again; {}", self.if_unstable);
-                Some(Problem::new("ConnectionUnstable", Cause::Peer, message))
-            }
+            _ if self.early_ends >= EARLY_ENDS => Some(self.unstable()),
             _ => None,
         }
+    }
+
+    fn unstable(&self) -> Problem {
+        let message = format!("the connection to {} ends again and again; {}", self.peer, self.if_unstable);
+        Problem::new("ConnectionUnstable", Cause::Peer, message)
     }
 
     /// Counts the connection that has ended, if there was one. Returns since when there is none.
     fn end_connection(&mut self, now: Duration) -> Duration {
         match self.state {
             State::NotTried => now,
-            State::Failing { since, .. } => since,
+            State::Ended { since, .. } | State::Failing { since, .. } => since,
             State::Connected { since } => {
                 if now.saturating_sub(since) >= STABLE {
                     self.early_ends = 0;
@@ -157,6 +178,7 @@ mod tests {
             watch.connected(at(second));
             watch.failed(at(second + 1), "closed");
         }
+        assert_eq!(reason(&watch, 30), Some(("ConnectionUnstable".into(), Cause::Peer)));
         watch.connected(at(6));
         assert_eq!(reason(&watch, 65), Some(("ConnectionUnstable".into(), Cause::Peer)));
         assert_eq!(reason(&watch, 66), None);

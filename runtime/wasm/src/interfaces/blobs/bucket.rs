@@ -80,7 +80,7 @@ pub(super) fn created_at(file: &Metadata) -> u64 {
 impl Bucket {
     pub(super) fn new(container: &Container, name: String) -> io::Result<Self> {
         let launch = container.launched()?.clone();
-        container.check_persistence(root(&launch), StateKind::OBJECTS.description);
+
         Ok(Self { path: root(&launch).join(file_name(&name)?), launch, name })
     }
 

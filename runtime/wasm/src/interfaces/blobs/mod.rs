@@ -23,6 +23,7 @@ use self::bindings::wasi::blobstore::{blobstore, container};
 pub use self::{bucket::Bucket, upload::Upload};
 use super::{delete, push_resource, wit_error};
 use crate::account::FileThreads;
+use crate::container::state_directory::StateKind;
 use crate::fs::Handle;
 use crate::guest::Guest;
 use crate::guest::files::Input;
@@ -131,6 +132,10 @@ impl Guest {
 
 impl blobstore::Host for Guest {
     async fn create_container(&mut self, name: String) -> WitResult<Resource<Bucket>> {
+        self.container().check_persistence(
+            StateKind::OBJECTS.directory(&self.launch).as_ref(),
+            StateKind::OBJECTS.description,
+        );
         let bucket = self.with_name(name, |bucket| bucket.create().map(|()| bucket)).await.map_err(wit_error);
         push_resource(self, bucket)
     }
