@@ -1,19 +1,17 @@
 //! `sampan/modbus`: polls Modbus devices by a map in Telegraf's format, and publishes their values over MQTT.
 
-mod broker;
 mod bus;
 mod codec;
 mod command;
 mod map;
 mod poller;
-mod report;
-mod settings;
 mod simulate;
-mod source;
 
 use std::process::ExitCode;
 
-use crate::source::Source;
+use sampan_telegraf::{Image, Source};
+
+const IMAGE: Image = Image { name: "modbus", document: "map" };
 
 fn main() -> ExitCode {
     sampan_guest::logging::init();
@@ -35,8 +33,7 @@ fn main() -> ExitCode {
 
 /// Prints the map's warnings and requests.
 fn check() -> Result<(), String> {
-    let map = Source::from_environment(None)?.changed().ok_or("failed to read the map")?;
-    let map = map.map_err(|error| format!("invalid map: {error}"))?;
+    let map = Source::from_environment(IMAGE, None, map::parse)?.first()?;
     map.warnings.iter().for_each(|warning| println!("warning: {warning}"));
     for device in &map.devices {
         let interval = humantime::format_duration(device.options.interval);

@@ -1,24 +1,26 @@
 //! The poller's loop: it carries out what each controller's [`Bus`] decides, and never blocks on one of them for long.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use sampan_guest::device::serial;
 use sampan_guest::modbus::Channel;
-use sampan_guest::mqtt::Message;
 use sampan_guest::net::Pollable;
+use sampan_guest::problems::Reporter;
 use sampan_guest::{readiness, shutdown};
+use sampan_telegraf::command::{Command, Seen, Status};
+use sampan_telegraf::health::{Cures, Health, State};
+use sampan_telegraf::settings::Settings;
+use sampan_telegraf::{Broker, CHECK_INTERVAL, Now, Source, topic_level};
 
-use crate::broker::Broker;
-use crate::bus::{Bus, Health, Job, Now, Output, State};
-use crate::command::{Command, Seen, Status};
-use crate::map::{Device, Link, Map, topic_level};
-use crate::report;
-use crate::settings::Settings;
-use crate::source::Source;
+use crate::bus::{Bus, Job, Output};
+use crate::map::{self, Device, Link, Map};
+use crate::{IMAGE, command};
 
-/// How often the map's files are checked.
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const CURES: Cures = Cures {
+    if_unreachable: "check the device, and its controller, slave_id and timeout in the map",
+    if_fields_fail: "check the address and type of these fields in the map",
+};
 /// The longest wait for one response: while nothing else is pending, and while something is. A serial port cannot be
 /// awaited together with anything else.
 const SOLE_WAIT: Duration = Duration::from_millis(50);
@@ -29,19 +31,15 @@ const STOPPING: &str = "the poller is stopping";
 const RELOADING: &str = "the map is being replaced";
 
 struct Poller {
-    settings: Settings,
     started: Instant,
     broker: Broker,
-    source: Source,
+    source: Source<Map>,
     /// By address or path.
     controllers: BTreeMap<String, Controller>,
     /// A new map, which waits for the writes in progress.
     next_map: Option<Map>,
-    /// What was last reported, by the devices' topics.
-    health: BTreeMap<String, Health>,
     seen: Seen,
-    /// The messages of this turn.
-    messages: Vec<Message>,
+    reporter: Reporter,
 }
 
 struct Controller {
@@ -51,25 +49,22 @@ struct Controller {
 }
 
 pub fn run() -> Result<(), String> {
-    let settings = Settings::from_environment()?;
-    let source = Source::from_environment(Some(settings.data.join("last-map.json")))?;
+    let settings = Settings::from_environment(IMAGE)?;
+    let mut source = Source::from_environment(IMAGE, Some(&settings.data), map::parse)?;
     let mut poller = Poller {
         broker: Broker::open(&settings)?,
-        settings,
         started: Instant::now(),
+        next_map: Some(source.first()?),
         source,
         controllers: BTreeMap::new(),
-        next_map: None,
-        health: BTreeMap::new(),
         seen: Seen::default(),
-        messages: Vec::new(),
+        reporter: Reporter::default(),
     };
-    poller.load_first()?;
-    let (stop, mut check_at, mut was_ready) = (shutdown::subscribe(), CHECK_INTERVAL, false);
-    let longest_wait = match poller.settings.mqtt.keep_alive {
-        0 => CHECK_INTERVAL,
-        seconds => Duration::from_secs(seconds.into()) / 3,
-    };
+    poller.report_problems();
+    let stop = shutdown::subscribe();
+    let longest_wait = poller.broker.longest_pause();
+    let mut check_at = CHECK_INTERVAL;
+    let mut was_ready = false;
     while !shutdown::requested() {
         if poller.started.elapsed() >= check_at {
             check_at = poller.started.elapsed() + CHECK_INTERVAL;
@@ -85,10 +80,6 @@ pub fn run() -> Result<(), String> {
     }
     poller.stop();
     Ok(())
-}
-
-fn now(started: Instant) -> Now {
-    Now { running: started.elapsed(), unix: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default() }
 }
 
 impl Controller {
@@ -110,7 +101,7 @@ impl Controller {
     fn receive(&mut self, time: Duration, started: Instant) {
         let Some((_, channel)) = &mut self.channel else { return };
         if let Some(result) = channel.poll(time) {
-            self.bus.complete(&result, now(started));
+            self.bus.complete(&result, Now::since(started));
             if self.bus.output.pop_if(|output| *output == Output::Close).is_some() {
                 channel.close();
             }
@@ -142,37 +133,17 @@ impl Poller {
         self.broker.is_ready() && health.any(|health| health.state <= State::Partial)
     }
 
-    fn topic(&self, device: &str, kind: &str) -> String {
-        format!("{}/{device}/{kind}", self.settings.prefix)
-    }
-
-    fn load_first(&mut self) -> Result<(), String> {
-        self.next_map = Some(match self.source.changed().ok_or("failed to read the map")? {
-            Ok(map) => map,
-            Err(error) => {
-                let map = self.source.saved().ok_or_else(|| format!("invalid map: {error}"))?;
-                self.reject_map(error);
-                map
-            }
-        });
-        Ok(())
-    }
-
     fn check_map(&mut self) {
         self.broker.retry();
-        match self.source.changed() {
-            Some(Ok(map)) => {
-                self.next_map = Some(map);
-                self.broker.set_map_error(None);
-            }
-            Some(Err(error)) => self.reject_map(error),
-            None => {}
+        if let Some(map) = self.source.edited() {
+            self.next_map = Some(map);
         }
+        self.report_problems();
     }
 
-    fn reject_map(&mut self, error: String) {
-        log::error!("invalid map; the last valid one keeps running: {error}");
-        self.broker.set_map_error(Some(error));
+    fn report_problems(&mut self) {
+        self.broker.set_map_error(self.source.error());
+        self.reporter.set(self.source.problem().into_iter().chain(self.broker.problems(CURES)));
     }
 
     /// Takes up the next map once no write is in progress. A controller whose devices are unchanged goes on as it is.
@@ -185,14 +156,9 @@ impl Poller {
         let fields: usize = devices.iter().map(|device| device.fields.len()).sum();
         log::info!("loaded a map with {} devices and {fields} fields", devices.len());
         let is_writable = |device: &&Device| device.fields.iter().any(|field| field.is_writable);
-        let filters =
-            devices.iter().filter(is_writable).map(|device| self.topic(&device.topic, "set/+")).collect();
-        self.broker.subscribe(filters);
-        let topics: BTreeSet<_> = devices.iter().map(|device| device.topic.clone()).collect();
-        let removed: Vec<_> = self.health.extract_if(.., |topic, _| !topics.contains(topic)).collect();
-        for (topic, _) in removed {
-            self.broker.set_status(self.topic(&topic, "status"), String::new());
-        }
+        self.broker.subscribe(devices.iter().filter(is_writable).map(|device| device.topic.as_str()));
+        let topics = devices.iter().map(|device| device.topic.clone()).collect();
+        self.broker.set_devices(&topics, BTreeSet::new());
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for device in devices {
             groups.entry(device.link.controller().to_owned()).or_default().push(device);
@@ -210,8 +176,8 @@ impl Poller {
 
     /// Does what can be done without waiting. With a `refusal`, no further write is sent.
     fn turn(&mut self, refusal: Option<&str>) {
-        for message in std::mem::take(&mut self.broker.received) {
-            self.command(&message);
+        for command in self.broker.take_commands() {
+            self.command(command);
         }
         let mut outputs = Vec::new();
         for controller in self.controllers.values_mut() {
@@ -238,15 +204,10 @@ impl Poller {
         self.broker.poll(time, stop.as_slice());
     }
 
-    fn command(&mut self, message: &Message) {
-        let levels =
-            message.topic.strip_prefix(&self.settings.prefix).and_then(|rest| rest.strip_prefix('/'));
-        let Some((topic, level)) = levels.and_then(|levels| levels.rsplit_once("/set/")) else { return };
-        // This is how a retained command is deleted.
-        if message.payload.is_empty() {
-            return;
-        }
-        let (command, now) = (Command::parse(topic, level, message), now(self.started));
+    fn command(&mut self, command: Command) {
+        let topic = command.outcome.topic.as_str();
+        let level = command.outcome.field.as_str();
+        let now = Now::since(self.started);
         let mut refusal = "the map has no writable field of this name".to_owned();
         for Controller { bus, .. } in self.controllers.values_mut() {
             let mut jobs = bus.jobs.iter().enumerate().filter(|(_, job)| job.device.topic == topic);
@@ -255,7 +216,7 @@ impl Poller {
                     .fields
                     .iter()
                     .position(|field| field.is_writable && topic_level(&field.name) == level)?;
-                Some((index, command.check(device, field, &mut self.seen, now)))
+                Some((index, command::check(&command, device, field, &mut self.seen, now)))
             });
             match found {
                 Some((job, Ok(write))) => return bus.write(job, write, now.running),
@@ -263,51 +224,28 @@ impl Poller {
                 None => {}
             }
         }
-        self.handle(Output::Outcome(command.outcome.with(Status::Refused, &refusal)), now);
+        self.broker.add_result(command.outcome.with(Status::Refused, &refusal));
     }
 
     fn publish(&mut self, outputs: Vec<Output>) {
-        let now = now(self.started);
-        outputs.into_iter().for_each(|output| self.handle(output, now));
-        if !self.broker.store(std::mem::take(&mut self.messages)) {
+        for output in outputs {
+            match output {
+                Output::Reading(reading) => self.broker.add(self.broker.reading(reading)),
+                Output::Outcome(outcome) => self.broker.add_result(outcome),
+                Output::Health(topic) => self.report_health(&topic),
+                Output::Close => {}
+            }
+        }
+        if !self.broker.store() {
             self.buses().flat_map(|bus| &mut bus.jobs).for_each(Job::forget_published);
         }
     }
 
-    fn handle(&mut self, output: Output, now: Now) {
-        let (topic, json) = match output {
-            Output::Reading(reading) => (
-                self.topic(&reading.topic, "readings"),
-                report::reading(reading, self.settings.timestamp_unit),
-            ),
-            Output::Outcome(outcome) => {
-                let (topic, json) = (self.topic(&outcome.topic, "result"), report::result(outcome, now.unix));
-                log::info!("{topic}: {json}");
-                (topic, json)
-            }
-            Output::Health(topic) => return self.report_health(topic, now),
-            Output::Close => return,
-        };
-        log::debug!("publishing to {topic}: {json}");
-        self.messages.push(Message::new(topic, json.to_string()));
-    }
-
-    fn report_health(&mut self, topic: String, now: Now) {
+    fn report_health(&mut self, topic: &str) {
         let jobs = self.jobs().filter(|job| job.device.topic == topic);
-        let health = report::combine(jobs.filter_map(|job| job.health.as_ref()));
-        let old = self.health.get(&topic);
-        let Some(health) = health.filter(|health| old != Some(health)) else { return };
-        let (state, known) = (report::state(health.state), old.map(report::errors).unwrap_or_default());
-        for (what, why) in report::errors(&health).iter().filter(|(what, why)| known.get(*what) != Some(why))
-        {
-            log::warn!("{topic} is {state}: {what}: {why}");
+        if let Some(health) = Health::combine(jobs.filter_map(|job| job.health.as_ref())) {
+            self.broker.set_health(topic, health);
         }
-        if health.state == State::Ok {
-            log::info!("{topic} is ok");
-        }
-        let status = report::status(&health, &self.settings.mqtt.client_id, now.unix);
-        self.broker.set_status(self.topic(&topic, "status"), status.to_string());
-        self.health.insert(topic, health);
     }
 
     /// Gives each command its result, and the broker what it can take.

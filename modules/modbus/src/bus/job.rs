@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sampan_guest::modbus::Error;
+use sampan_telegraf::health::{Health, State};
+use sampan_telegraf::{Now, Reading};
 use serde_json::{Map, Value};
 
-use super::{Now, Output, Reading};
+use super::Output;
 use crate::map::{Block, Device};
 
 /// The longest pause before a field that the device ignores is tried again.
@@ -17,23 +19,6 @@ const REJOIN: Duration = Duration::from_secs(3600);
 const MAX_CAUSES: usize = 8;
 const ILLEGAL_FUNCTION: u8 = 1;
 const BUSY: u8 = 6;
-
-/// From the best to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum State {
-    Ok,
-    Partial,
-    Failed,
-    Unreachable,
-}
-
-/// The result of the last poll.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Health {
-    pub state: State,
-    /// By field, or by controller for a device that is unreachable.
-    pub errors: BTreeMap<String, String>,
-}
 
 pub struct Job {
     pub device: Device,

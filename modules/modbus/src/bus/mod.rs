@@ -13,11 +13,13 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use sampan_guest::modbus::{Error, Failure, Framing, Request};
-use serde_json::{Map, Value};
+use sampan_telegraf::command::{Outcome, Status};
+use sampan_telegraf::health::State;
+use sampan_telegraf::{Now, Reading};
 
-pub use self::job::{Health, Job, State};
-use crate::command::{Outcome, Status, Write};
-use crate::map::{Block, Device, Series};
+pub use self::job::Job;
+use crate::command::Write;
+use crate::map::{Block, Device};
 
 const MAX_WAITING_WRITES: usize = 32;
 const LONGEST_BACKOFF: Duration = Duration::from_secs(30);
@@ -27,13 +29,6 @@ const GATEWAY_EXCEPTIONS: [u8; 2] = [10, 11];
 /// The exceptions that leave open whether a write took effect: device failure, acknowledge, and a gateway's timeout.
 const AMBIGUOUS_EXCEPTIONS: [u8; 3] = [4, 5, 11];
 
-#[derive(Clone, Copy, Debug)]
-pub struct Now {
-    /// The time since the start; it does not jump.
-    pub running: Duration,
-    pub unix: Duration,
-}
-
 #[derive(Debug, PartialEq)]
 pub enum Output {
     Reading(Reading),
@@ -42,14 +37,6 @@ pub enum Output {
     Outcome(Outcome),
     /// The link is to be closed.
     Close,
-}
-
-#[derive(Debug, PartialEq)]
-pub struct Reading {
-    pub topic: String,
-    pub series: Series,
-    pub fields: Map<String, Value>,
-    pub unix: Duration,
 }
 
 pub struct Bus {

@@ -1,10 +1,11 @@
 //! A bus against scripted devices, on a clock that the tests move.
 
 use sampan_guest::mqtt::Message;
-use serde_json::json;
+use sampan_telegraf::command::{Command, Seen};
+use serde_json::{Value, json};
 
 use super::*;
-use crate::command::{Command, Seen};
+use crate::command::check;
 use crate::map::tests::load;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -63,7 +64,7 @@ impl Rig {
 
     fn write(&mut self, value: u16) {
         let command = Command::parse("m/1", "f0", &Message::new("t", value.to_string()));
-        let write = command.check(&self.bus.jobs[0].device, 0, &mut Seen::default(), self.now()).unwrap();
+        let write = check(&command, &self.bus.jobs[0].device, 0, &mut Seen::default(), self.now()).unwrap();
         self.bus.write(0, write, self.time);
     }
 

@@ -5,10 +5,11 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use sampan_guest::modbus::Table;
+use sampan_telegraf::Tags;
+use sampan_telegraf::config::{Result, Section};
 
+use super::Field;
 use super::plan::Optimization;
-use super::section::{Result, Section};
-use super::{Field, Tags};
 use crate::codec::{Codec, Kind, Location, Order, Output};
 
 const MEASUREMENT: &str = "modbus";

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use sampan_guest::device::serial::Parity;
 use sampan_guest::modbus::{Framing, Table};
+use sampan_telegraf::config::{Budget, Defaults, Filter, Result, Section};
+use sampan_telegraf::{Series, Tags};
 
 use super::fields::{self, Entry, Group};
-use super::filter::Filter;
 use super::plan::{self, Block};
-use super::section::{Result, Section};
-use super::{Budget, Device, Field, Link, Options, Series, Tags};
+use super::{Device, Field, Link, Options};
 use crate::codec::Location;
 
 const MAX_BITS: u16 = 2000;
@@ -32,12 +32,6 @@ const IGNORED: [&str; 11] = [
     "startup_error_behavior",
     "time_source",
 ];
-
-/// What `[agent]` and `[global_tags]` set.
-pub struct Defaults {
-    pub interval: Duration,
-    pub tags: Tags,
-}
 
 /// How an input's fields become series and requests.
 struct Layout<'a> {

@@ -1,29 +1,21 @@
 //! The register map: Telegraf's configuration, checked and turned into devices with their requests. Pure.
 
-mod budget;
 mod fields;
 mod file;
-mod filter;
 mod input;
 mod plan;
-mod section;
 #[cfg(test)]
 pub mod tests;
-mod text;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sampan_guest::device::serial::Parity;
 use sampan_guest::modbus::{Framing, Table};
+use sampan_telegraf::Series;
 
-pub use self::budget::Budget;
 pub use self::file::parse;
 pub use self::plan::Block;
-pub use self::text::decode;
 use crate::codec::Codec;
-
-pub type Tags = BTreeMap<String, String>;
 
 #[derive(Debug)]
 pub struct Map {
@@ -66,13 +58,6 @@ pub struct Options {
     pub heartbeat: Option<Duration>,
     pub requires_timestamp: bool,
     pub writes_multiple: bool,
-}
-
-/// The fields of one series are published in one reading.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Series {
-    pub measurement: String,
-    pub tags: Tags,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -127,20 +112,4 @@ pub fn table_name(table: Table) -> &'static str {
         Table::HoldingRegisters => "holding",
         Table::InputRegisters => "input",
     }
-}
-
-/// A name as one level of a topic. Different names give different levels.
-pub fn topic_level(name: &str) -> String {
-    let mut level = String::new();
-    for character in name.chars() {
-        // Brokers close the connection at control characters and noncharacters.
-        let is_noncharacter =
-            matches!(character, '\u{fdd0}'..='\u{fdef}') || u32::from(character) & 0xfffe == 0xfffe;
-        if "/+#%@".contains(character) || character.is_control() || is_noncharacter {
-            level.extend(character.to_string().bytes().map(|byte| format!("%{byte:02X}")));
-        } else {
-            level.push(character);
-        }
-    }
-    level
 }

@@ -1,5 +1,6 @@
 //! Maps as people write them.
 
+use sampan_telegraf::config::{Budget, decode};
 use serde_json::json;
 
 use super::*;
@@ -15,7 +16,7 @@ pub fn load(text: &str) -> Result<Map, String> {
 }
 
 fn budget() -> Budget {
-    Budget::new(crate::settings::MAP_MEMORY)
+    Budget::new(crate::IMAGE, sampan_telegraf::settings::LOAD_MEMORY)
 }
 
 /// The devices of an input with slave 1.

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use sampan_guest::net::Streams;
+use sampan_guest::problems::Reporter;
 use sampan_guest::{readiness, shutdown};
+use sampan_telegraf::{CHECK_INTERVAL, Source};
 use wasip2::clocks::monotonic_clock::subscribe_duration;
 use wasip2::io::poll::poll;
 use wasip2::sockets::instance_network::instance_network;
@@ -15,9 +17,8 @@ use wasip2::sockets::tcp::TcpSocket;
 use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
 use self::model::Model;
-use crate::map::Map;
-use crate::poller::CHECK_INTERVAL;
-use crate::source::Source;
+use crate::IMAGE;
+use crate::map::{self, Map};
 
 /// A further client replaces the oldest one.
 const MAX_CLIENTS: usize = 16;
@@ -35,8 +36,10 @@ struct Client {
 }
 
 pub fn run() -> Result<(), String> {
-    let (mut source, mut ports) = (Source::from_environment(None)?, BTreeMap::new());
-    load(source.changed().ok_or("failed to read the map")?, &mut ports)?;
+    let mut source = Source::from_environment(IMAGE, None, map::parse)?;
+    let mut ports = BTreeMap::new();
+    let mut reporter = Reporter::default();
+    load(source.first()?, &mut ports)?;
     readiness::set(true);
     let (started, mut checked) = (Instant::now(), Instant::now());
     while !shutdown::requested() {
@@ -44,17 +47,17 @@ pub fn run() -> Result<(), String> {
         ports.values_mut().for_each(|port| port.serve(started.elapsed().as_secs_f64()));
         if checked.elapsed() >= CHECK_INTERVAL {
             checked = Instant::now();
-            if let Some(Err(error)) = source.changed().map(|map| load(map, &mut ports)) {
-                log::error!("{error}; the last valid map keeps running");
+            if let Some(Err(error)) = source.edited().map(|map| load(map, &mut ports)) {
+                source.reject(error);
             }
+            reporter.set(source.problem());
         }
     }
     Ok(())
 }
 
-fn load(map: Result<Map, String>, ports: &mut BTreeMap<u16, Port>) -> Result<(), String> {
-    let models =
-        map.and_then(|map| model::models(map.devices)).map_err(|error| format!("invalid map: {error}"))?;
+fn load(map: Map, ports: &mut BTreeMap<u16, Port>) -> Result<(), String> {
+    let models = model::models(map.devices)?;
     let mut listeners = BTreeMap::new();
     for &port in models.keys().filter(|port| !ports.contains_key(port)) {
         listeners.insert(

@@ -7,11 +7,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::connection::{Connection, Wait, silence};
 use super::dispatch::Now;
+use super::problems::{History, SettingNames};
 use super::session::Session;
 use super::wire::{self, Capabilities, Packet};
 use super::{Acknowledge, Delivery, Event, Message, Options, Qos, Receipt, Version, known};
 use crate::host::{self, Deadline};
 use crate::net::{self, Dial, Pollable};
+use crate::problems::Problem;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
@@ -37,6 +39,7 @@ pub struct Client {
     write_delay: Duration,
     /// When the deferred messages are written, if there are any; `None` after that was tried.
     write_at: Option<Deadline>,
+    history: History,
 }
 
 impl Client {
@@ -59,6 +62,7 @@ impl Client {
         session.dispatch.sender.policy.rate = rate;
         Ok(Self {
             delivery: session.inbox.last,
+            history: History::new(&session.options, session.dispatch.store.counters()),
             session,
             state: State::Paused(Deadline::after(Duration::ZERO)),
             pause: FIRST_PAUSE,
@@ -150,9 +154,11 @@ impl Client {
         }
         let may_defer = self.session.limits.is_some() && self.write_at.is_some_and(|time| !time.passed());
         let now = now(self.started).unix;
-        if !(may_defer && store.defer(messages, now)) {
-            store.publish(messages, now)?;
-        }
+        let stored =
+            if may_defer && store.defer(messages, now) { Ok(()) } else { store.publish(messages, now) };
+        self.history.stored(&stored);
+        self.history.count(store.counters(), None, self.started.elapsed());
+        stored?;
         Ok(Receipt(store.outbox.end()))
     }
 
@@ -168,7 +174,9 @@ impl Client {
     /// # Errors
     /// When the filter is invalid.
     pub fn subscribe(&mut self, filter: &str, qos: Qos) -> io::Result<()> {
-        self.session.set_filter(filter, Some(qos))
+        self.session.set_filter(filter, Some(qos))?;
+        self.history.filters.insert(filter.to_owned());
+        Ok(())
     }
 
     /// Ends a subscription, also one of an earlier run.
@@ -176,6 +184,7 @@ impl Client {
     /// # Errors
     /// When the filter is invalid.
     pub fn unsubscribe(&mut self, filter: &str) -> io::Result<()> {
+        self.history.filters.remove(filter);
         self.session.set_filter(filter, None)
     }
 
@@ -213,7 +222,10 @@ impl Client {
     /// `StorageFull` and the disk's errors. The messages that were not moved stay where they are.
     pub fn retry_rejected(&mut self) -> io::Result<u64> {
         self.session.dispatch.sender.lift_bars();
-        self.session.dispatch.store.retry_rejected()
+        let store = &mut self.session.dispatch.store;
+        let moved = store.retry_rejected();
+        self.history.count(store.counters(), None, self.started.elapsed());
+        moved
     }
 
     /// What the broker has announced at the last [`Event::Connected`], such as a shorter session.
@@ -229,6 +241,13 @@ impl Client {
     /// Whether the broker has refused the last request for this filter, or cannot serve it. An [`Event::Discarded`] says why.
     pub fn is_filter_refused(&self, filter: &str) -> bool {
         self.session.subscriptions.is_refused(filter)
+    }
+
+    /// What is wrong now, for a [`Reporter`](crate::problems::Reporter): the problems of a
+    /// [`ConnectionWatch`](crate::problems::ConnectionWatch), `SubscriptionRefused`, `MessagesRejected` while messages are
+    /// set aside, `StorageFull` until the outbox takes a message again, and for an hour `MessagesDropped` and `DataLost`.
+    pub fn problems(&self, names: SettingNames<'_>) -> Vec<Problem> {
+        self.history.problems(names, |filter| self.is_filter_refused(filter), self.started.elapsed())
     }
 
     /// Connects, sends and receives until there is an event or the time has passed. Call it at least twice per
@@ -287,18 +306,29 @@ impl Client {
             match self.step(Wait { time: deadline.left(), ..wait }) {
                 Ok(None) if !deadline.passed() && !is_over(self) => {}
                 Ok(event) => {
-                    if let Some(Event::Message(_)) = event {
-                        self.delivery = self.session.inbox.last;
-                    }
+                    self.record(event.as_ref());
                     return event;
                 }
                 Err(_) if self.falls_back() => self.session.disconnected(now(self.started)),
                 Err(error) => {
+                    self.history.disconnected(&error, self.started.elapsed());
                     self.pause();
                     return Some(Event::Disconnected(error));
                 }
             }
         }
+    }
+
+    fn record(&mut self, event: Option<&Event>) {
+        let now = self.started.elapsed();
+        let mut report = None;
+        match event {
+            Some(Event::Connected) => self.history.connection.connected(now),
+            Some(Event::Message(_)) => self.delivery = self.session.inbox.last,
+            Some(Event::Discarded(what)) => report = Some(what.as_str()),
+            _ => {}
+        }
+        self.history.count(self.session.dispatch.store.counters(), report, now);
     }
 
     /// Prepares an attempt with MQTT 3.1.1 if the broker has just not accepted MQTT 5.

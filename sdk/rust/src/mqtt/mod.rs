@@ -23,6 +23,7 @@ mod environment;
 mod inbox;
 mod known;
 mod outbox;
+mod problems;
 mod refusal;
 mod session;
 mod store;
@@ -30,6 +31,7 @@ mod types;
 
 pub use client::Client;
 pub use outbox::Queue;
+pub use problems::SettingNames;
 pub use refusal::is_refusal;
 pub use sampan_mqtt_wire as wire;
 pub use types::{Acknowledge, Delivery, Event, Options, Receipt, WhenFull};

@@ -6,6 +6,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::outbox::Outbox;
+use super::problems::Counters;
 use super::wire::{self, Packet};
 use super::{Message, Options, Qos, Version, WhenFull};
 
@@ -24,6 +25,8 @@ pub(super) struct Store {
     when_full: WhenFull,
     /// Bytes that a full outbox dropped, and that are not reported yet.
     pub dropped: u64,
+    /// All bytes that it has dropped.
+    dropped_in_all: u64,
     /// How many damaged stretches were skipped.
     pub damaged: u64,
 }
@@ -46,6 +49,7 @@ impl Store {
             max_packet_bytes,
             when_full: options.when_full,
             dropped: 0,
+            dropped_in_all: 0,
             damaged: 0,
         })
     }
@@ -56,6 +60,14 @@ impl Store {
 
     pub(super) fn rejected_bytes(&self) -> u64 {
         self.rejected.as_ref().map_or(0, |rejected| rejected.end() - rejected.head())
+    }
+
+    pub(super) fn counters(&self) -> Counters {
+        Counters {
+            damaged: self.damaged,
+            rejected_bytes: self.rejected_bytes(),
+            dropped_bytes: self.dropped_in_all,
+        }
     }
 
     fn encode(&self, messages: &[Message], now: u64) -> io::Result<Vec<Vec<u8>>> {
@@ -83,6 +95,7 @@ impl Store {
         let (records, head) = (self.encode(messages, now)?, self.outbox.head());
         let pushed = self.outbox.push(&records, self.when_full);
         self.dropped += self.outbox.head() - head;
+        self.dropped_in_all += self.outbox.head() - head;
         pushed
     }
 

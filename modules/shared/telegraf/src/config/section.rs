@@ -6,7 +6,7 @@ use std::time::Duration;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::Tags;
+use crate::Tags;
 
 /// The longest duration, so that sums of durations cannot overflow.
 const MAX_DURATION: Duration = Duration::from_secs(366 * 86_400);
@@ -15,7 +15,7 @@ const MAX_STRING_BYTES: usize = 256;
 
 pub type Result<T> = std::result::Result<T, String>;
 
-pub struct File {
+pub(super) struct File {
     pub name: String,
     pub text: String,
 }
@@ -36,7 +36,7 @@ impl File {
 }
 
 impl<'a> Section<'a> {
-    pub fn new(file: &'a File, table: &'a DeTable<'a>, offset: usize) -> Self {
+    pub(super) fn new(file: &'a File, table: &'a DeTable<'a>, offset: usize) -> Self {
         Self { file, table, offset, read: RefCell::default() }
     }
 
@@ -60,7 +60,8 @@ impl<'a> Section<'a> {
         self.table.get(key)
     }
 
-    fn get<T>(
+    /// The value of a key, if `convert` takes it. `expected` continues the sentence "KEY must be".
+    pub fn get<T>(
         &self,
         key: &'a str,
         expected: &str,
@@ -72,12 +73,22 @@ impl<'a> Section<'a> {
 
     /// An empty string counts as none, as in Telegraf.
     pub fn string(&self, key: &'a str) -> Result<Option<&'a str>> {
+        self.long_string(key, MAX_STRING_BYTES)
+    }
+
+    /// As [`Section::string`], with another limit for what does not become part of a topic or a reading.
+    pub fn long_string(&self, key: &'a str, max_bytes: usize) -> Result<Option<&'a str>> {
         match self.get(key, "a string", DeValue::as_str)? {
-            Some(text) if text.len() > MAX_STRING_BYTES => {
-                Err(self.about(key, &format!("is longer than {MAX_STRING_BYTES} bytes")))
+            Some(text) if text.len() > max_bytes => {
+                Err(self.about(key, &format!("is longer than {max_bytes} bytes")))
             }
             Some(text) if text.contains("${") => {
-                Err(self.about(key, &format!("has a variable that is not set: {text}")))
+                // The rest of the string may be a password.
+                let name = text.split("${").nth(1).and_then(|rest| rest.split(['}', ':']).next());
+                Err(self.about(
+                    key,
+                    &format!("has a variable that is not set: ${{{}}}", name.unwrap_or_default()),
+                ))
             }
             Some(text) if text.contains('\u{fffd}') => Err(self.about(key, "is not valid UTF-8")),
             text => Ok(text.filter(|text| !text.is_empty())),
@@ -94,7 +105,7 @@ impl<'a> Section<'a> {
     }
 
     pub fn flag(&self, key: &'a str) -> Result<bool> {
-        Ok(self.get(key, "true or false", DeValue::as_bool)?.unwrap_or(false))
+        Ok(self.boolean(key)?.unwrap_or(false))
     }
 
     /// An integer from 0 to `max`.
@@ -103,6 +114,11 @@ impl<'a> Section<'a> {
         self.get(key, &format!("an integer from 0 to {max}"), |value| {
             integer(value).filter(|number| (0..=max).contains(number))?.try_into().ok()
         })
+    }
+
+    /// A boolean whose default is not `false`.
+    pub fn boolean(&self, key: &'a str) -> Result<Option<bool>> {
+        self.get(key, "true or false", DeValue::as_bool)
     }
 
     pub fn number(&self, key: &'a str) -> Result<Option<f64>> {

@@ -6,14 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use sampan_guest::mqtt::{Client, Event, Message, Options, Qos};
+use sampan_guest::mqtt::{Client, Event, Message, Options, Qos, SettingNames};
 use sampan_guest::net::Pollable;
+use sampan_guest::problems::{Cause, Problem};
 use serde_json::json;
 
-use crate::map::topic_level;
+use crate::command::{Command, Outcome};
+use crate::health::{Cures, Devices, Health, State};
+use crate::retained::RetainedTopics;
 use crate::settings::Settings;
+use crate::{Image, Now, Reading, topic_level};
 
 const MAX_COMMAND_BYTES: u32 = 4096;
 /// The most events of a connection in one turn, so that a flood of commands cannot stop the polls.
@@ -21,9 +25,20 @@ const MAX_EVENTS: usize = 16;
 /// The longest wait on one connection while the other one has work, or is being opened.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
 const CONNECTING_WAIT: Duration = Duration::from_millis(250);
+/// For how long lost readings stay a problem.
+const LOSS_SHOWN: Duration = Duration::from_hours(1);
 
+/// A poller's side of MQTT. A device is named by its levels in topics, such as `meter/1`.
 pub struct Broker {
+    image: Image,
     options: Options,
+    prefix: String,
+    timestamp_unit: Duration,
+    started: Instant,
+    devices: Devices,
+    retained_topics: RetainedTopics,
+    /// The messages for the next [`Broker::store`].
+    messages: Vec<Message>,
     publisher: Connection,
     commands: Option<Connection>,
     filters: BTreeSet<String>,
@@ -35,10 +50,11 @@ pub struct Broker {
     map_error: Option<String>,
     has_connected: bool,
     lost: u64,
+    lost_at: Option<Instant>,
     /// Whether the outbox has refused the last messages.
     is_full: bool,
     /// The commands that have arrived.
-    pub received: Vec<Message>,
+    received: Vec<Message>,
 }
 
 struct Connection {
@@ -103,7 +119,14 @@ impl Broker {
             log::warn!("failed to queue the messages that the broker had rejected: {error}");
         }
         Ok(Self {
+            image: settings.image,
             options,
+            prefix: settings.prefix.clone(),
+            timestamp_unit: settings.timestamp_unit,
+            started: Instant::now(),
+            devices: Devices::default(),
+            retained_topics: RetainedTopics::open(&settings.data),
+            messages: Vec::new(),
             publisher,
             commands: None,
             filters: BTreeSet::new(),
@@ -113,17 +136,21 @@ impl Broker {
             map_error: None,
             has_connected: false,
             lost: 0,
+            lost_at: None,
             is_full: false,
             received: Vec::new(),
         })
     }
 
+    /// The whole topic of a device's `readings`, `status` or `result`.
+    pub fn topic(&self, device: &str, kind: &str) -> String {
+        format!("{}/{device}/{kind}", self.prefix)
+    }
+
+    /// Whether it is connected and subscribed, and the outbox takes messages.
     pub fn is_ready(&self) -> bool {
         let subscribed = self.commands.as_ref().map_or(0, |commands| commands.subscribed);
-        self.publisher.is_connected
-            && subscribed >= self.filters.len()
-            && !self.is_full
-            && self.map_error.is_none()
+        self.publisher.is_connected && subscribed >= self.filters.len() && !self.is_full
     }
 
     /// Whether messages are on their way to the broker.
@@ -131,16 +158,72 @@ impl Broker {
         self.publisher.is_connected && self.publisher.client.backlog() > 0
     }
 
-    /// Sets the filters for commands. Without any, their connection is closed.
-    pub fn subscribe(&mut self, filters: BTreeSet<String>) {
+    /// What is wrong with the broker, the outbox and the devices.
+    pub fn problems(&self, cures: Cures) -> Vec<Problem> {
+        let size = self.image.variable("OUTBOX_BYTES");
+        let names = SettingNames::variables(&size);
+        let mut problems = self.publisher.client.problems(names);
+        // What both connections suffer from is said once.
+        let has_outage = problems.iter().any(|problem| problem.cause != Cause::Other);
+        if let Some(commands) = &self.commands {
+            let own = commands.client.problems(names).into_iter();
+            problems.extend(own.filter(|problem| problem.cause == Cause::Other || !has_outage));
+        }
+        if !self.is_full && self.lost_at.is_some_and(|time| time.elapsed() < LOSS_SHOWN) {
+            let message =
+                format!("readings were lost while the outbox was full; raise {size}, or enlarge the volume");
+            problems.push(Problem::new("MessagesDropped", Cause::Other, message));
+        }
+        problems.extend(self.devices.problems(cures, self.started.elapsed()));
+        problems
+    }
+
+    /// The longest time between two calls of [`Broker::poll`] that keeps the connections alive.
+    pub fn longest_pause(&self) -> Duration {
+        match self.options.keep_alive {
+            0 => Duration::MAX,
+            seconds => Duration::from_secs(seconds.into()) / 3,
+        }
+    }
+
+    /// Sets the devices of a new map, and the whole topics in which it retains readings. The retained messages of all other
+    /// devices and topics are cleared, also those of earlier runs.
+    pub fn set_devices(&mut self, devices: &BTreeSet<String>, mut retained: BTreeSet<String>) {
+        self.devices.replace(devices, self.started.elapsed());
+        retained.extend(devices.iter().map(|device| self.topic(device, "status")));
+        // A message that would clear a topic of this map may still wait for room in the outbox.
+        self.statuses.retain(|topic, payload| !payload.is_empty() || !retained.contains(topic));
+        retained.insert(self.status_topic.clone());
+        for topic in self.retained_topics.replace(retained) {
+            self.statuses.insert(topic, String::new());
+        }
+    }
+
+    /// Sets the devices that take commands. Without any, the connection for commands is closed.
+    pub fn subscribe<'a>(&mut self, devices: impl IntoIterator<Item = &'a str>) {
+        let filters = devices.into_iter().map(|device| self.topic(device, "set/+")).collect();
         if filters != self.filters {
-            (self.commands, self.filters) = (None, filters);
+            self.commands = None;
+            self.filters = filters;
         }
         self.open_commands();
     }
 
+    /// The commands that have arrived. Each must get an [`Outcome`].
+    pub fn take_commands(&mut self) -> Vec<Command> {
+        let parse = |message: Message| {
+            let levels = message.topic.strip_prefix(&self.prefix)?.strip_prefix('/')?;
+            let (device, field) = levels.rsplit_once("/set/")?;
+            // An empty message is how a retained command is deleted.
+            (!message.payload.is_empty()).then(|| Command::parse(device, field, &message))
+        };
+        self.received.drain(..).filter_map(parse).collect()
+    }
+
     /// Tries again what a full volume has prevented.
     pub fn retry(&mut self) {
+        // A failure was logged at the first attempt.
+        let _ = self.retained_topics.save();
         self.open_commands();
         // No reading may come that would take the statuses along.
         if self.is_full && self.publisher.client.backlog() == 0 {
@@ -168,12 +251,50 @@ impl Broker {
             opened.inspect_err(|error| log::error!("failed to subscribe to commands: {error}")).ok();
     }
 
-    /// Sets a retained message, which the next [`Broker::store`] adds.
-    pub fn set_status(&mut self, topic: String, payload: String) {
-        self.statuses.insert(topic, payload);
+    /// The message for a reading, which is not retained.
+    pub fn reading(&self, reading: Reading) -> Message {
+        Message::new(
+            self.topic(&reading.topic, "readings"),
+            reading.into_json(self.timestamp_unit).to_string(),
+        )
     }
 
-    pub fn set_map_error(&mut self, error: Option<String>) {
+    /// Adds a message to those of the next [`Broker::store`].
+    pub fn add(&mut self, message: Message) {
+        log::debug!("publishing to {}: {}", message.topic, String::from_utf8_lossy(&message.payload));
+        self.messages.push(message);
+    }
+
+    /// Logs the result of a command, and adds its message.
+    pub fn add_result(&mut self, outcome: Outcome) {
+        let topic = self.topic(&outcome.topic, "result");
+        let json = outcome.into_json(Now::since(self.started).unix);
+        log::info!("{topic}: {json}");
+        self.messages.push(Message::new(topic, json.to_string()));
+    }
+
+    /// Sets a device's health. A change is logged, and the next [`Broker::store`] adds its status.
+    pub fn set_health(&mut self, device: &str, health: Health) {
+        let old = self.devices.health(device);
+        if old == Some(&health) {
+            return;
+        }
+        let known = old.map(Health::first_errors).unwrap_or_default();
+        for (what, why) in health.first_errors().iter().filter(|(what, why)| known.get(*what) != Some(why)) {
+            log::warn!("{device} is {}: {what}: {why}", health.state.name());
+        }
+        if health.state == State::Ok {
+            log::info!("{device} is ok");
+        }
+        let now = Now::since(self.started);
+        let status = health.status(&self.options.client_id, now.unix);
+        self.statuses.insert(self.topic(device, "status"), status.to_string());
+        self.devices.set_health(device, health, now.running);
+    }
+
+    /// Sets the error of the mounted files, for the poller's own status.
+    pub fn set_map_error(&mut self, error: Option<&str>) {
+        let error = error.map(str::to_owned);
         if std::mem::replace(&mut self.map_error, error) != self.map_error {
             self.set_own_status("online");
         }
@@ -182,12 +303,13 @@ impl Broker {
     fn set_own_status(&mut self, state: &str) {
         let lost = self.lost + self.publisher.client.damaged();
         let status = json!({ "state": state, "map_error": self.map_error, "lost_messages": lost });
-        self.set_status(self.status_topic.clone(), status.to_string());
+        self.statuses.insert(self.status_topic.clone(), status.to_string());
     }
 
-    /// Adds messages and the changed statuses to the outbox, with one sync. Returns whether it took them; otherwise the
+    /// Moves the added messages and the changed statuses to the outbox, with one sync. Returns whether it took them; otherwise the
     /// messages are lost, and the statuses wait.
-    pub fn store(&mut self, messages: Vec<Message>) -> bool {
+    pub fn store(&mut self) -> bool {
+        let messages = std::mem::take(&mut self.messages);
         (messages.is_empty() && (self.statuses.is_empty() || self.is_full)) || self.append(messages)
     }
 
@@ -205,7 +327,11 @@ impl Broker {
         if result.is_ok() {
             self.stored_statuses.append(&mut self.statuses);
             self.stored_statuses.retain(|_, payload| !payload.is_empty());
+            self.retained_topics.cleared();
         } else {
+            if count > 0 {
+                self.lost_at = Some(Instant::now());
+            }
             self.lost += count;
             self.set_own_status("online");
         }
@@ -244,8 +370,8 @@ impl Broker {
             return;
         }
         self.set_own_status("offline");
-        self.store(Vec::new());
-        let started = std::time::Instant::now();
+        self.store();
+        let started = Instant::now();
         while self.is_sending() && started.elapsed() < time {
             self.publisher.poll(BUSY_WAIT, &[], &mut Vec::new());
         }

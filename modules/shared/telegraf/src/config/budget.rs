@@ -3,8 +3,8 @@
 
 use std::cell::Cell;
 
-use super::Tags;
 use super::section::Result;
+use crate::{Image, Tags};
 
 /// What the parser and the map take for the parts of a text, in bytes on a 32-bit machine.
 pub const BYTE: usize = 4;
@@ -16,13 +16,14 @@ pub const TABLE: usize = 768;
 const TAG: usize = 64;
 
 pub struct Budget {
+    image: Image,
     limit: u64,
     used: Cell<u64>,
 }
 
 impl Budget {
-    pub fn new(limit: u64) -> Self {
-        Self { limit, used: Cell::new(0) }
+    pub fn new(image: Image, limit: u64) -> Self {
+        Self { image, limit, used: Cell::new(0) }
     }
 
     pub fn spend(&self, bytes: usize) -> Result<()> {
@@ -31,8 +32,10 @@ impl Budget {
             return Ok(());
         }
         Err(format!(
-            "the map is too large to load in {} KiB: raise SAMPAN_MODBUS_MAP_MEMORY and the container's memory limit",
-            self.limit >> 10
+            "the {} is too large to load in {} KiB: raise {} and the container's memory limit",
+            self.image.document,
+            self.limit >> 10,
+            self.image.memory_variable()
         ))
     }
 

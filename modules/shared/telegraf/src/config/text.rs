@@ -188,7 +188,10 @@ mod tests {
             (r##""\"#${QUOTED}" '\'#"##, r##""\"#a\"b" '\'"##),
             ("\"\"\"\n# \"a\"\"\"\" # b", "\"\"\"\n# \"a\"\"\"\""),
         ] {
-            assert_eq!(expand(text, &variables, &Budget::new(1 << 20)).unwrap(), expected);
+            assert_eq!(
+                expand(text, &variables, &Budget::new(crate::image::EXAMPLE, 1 << 20)).unwrap(),
+                expected
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The selectors and modifiers that every input of Telegraf has. Names and tags are fixed, so they apply to the map.
+//! The selectors and modifiers that every plugin of Telegraf has.
 
 use super::section::{Result, Section};
-use super::{Series, Tags};
+use crate::{Series, Tags};
 
 pub struct Filter<'a> {
     names: Rule<'a>,
@@ -83,7 +83,8 @@ fn any(patterns: &[&str], text: &str) -> bool {
     patterns.iter().any(|pattern| matches(pattern, text))
 }
 
-fn matches(pattern: &str, text: &str) -> bool {
+/// Whether a text matches a pattern with the wildcards `*` and `?`.
+pub fn matches(pattern: &str, text: &str) -> bool {
     let (mut pattern, mut text, mut star) = (pattern.chars(), text.chars(), None);
     loop {
         match pattern.next() {

@@ -1,0 +1,126 @@
+//! Whole files: their plugins, the settings that all plugins share, and what nobody has read.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use toml::de::DeTable;
+
+use super::Budget;
+use super::section::{File, Result, Section};
+use super::text::{Variables, expand};
+use crate::Tags;
+
+/// Telegraf's default.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The tables whose keys are named one by one if they are ignored.
+const GROUPS: [&str; 6] = ["agent", "inputs", "outputs", "processors", "aggregators", "secretstores"];
+
+/// Texts by the names of their files.
+pub type Files = BTreeMap<String, String>;
+
+/// All files, parsed. It records what is read from it.
+pub struct Document<'a> {
+    parts: Vec<Part<'a>>,
+}
+
+/// What `[agent]` and `[global_tags]` set.
+pub struct Defaults {
+    pub interval: Duration,
+    pub tags: Tags,
+}
+
+/// One file.
+struct Part<'a> {
+    name: &'a str,
+    root: Section<'a>,
+    groups: Vec<(&'static str, Section<'a>)>,
+}
+
+/// Replaces the variables in these files, parses them, and returns what `build` makes of them.
+pub fn read<T>(
+    files: &Files,
+    variables: Variables<'_>,
+    budget: &Budget,
+    build: impl FnOnce(&Document<'_>) -> Result<T>,
+) -> Result<T> {
+    let files = files.iter().map(|(name, text)| {
+        let text = expand(text, variables, budget).map_err(|error| format!("{name}: {error}"))?;
+        Ok(File { name: name.clone(), text })
+    });
+    let files = files.collect::<Result<Vec<_>>>()?;
+    let tables = files.iter().map(parse).collect::<Result<Vec<_>>>()?;
+    let mut parts = Vec::new();
+    for (file, table) in files.iter().zip(&tables) {
+        let root = Section::new(file, table, 0);
+        let groups = GROUPS.iter().map(|name| Ok((*name, root.section(name)?))).collect::<Result<_>>()?;
+        parts.push(Part { name: &file.name, root, groups });
+    }
+    build(&Document { parts })
+}
+
+fn parse(file: &File) -> Result<DeTable<'_>> {
+    DeTable::parse(&file.text).map(toml::Spanned::into_inner).map_err(|error| {
+        let offset = error.span().map_or(0, |span| span.start);
+        let is_variable = file.text.bytes().skip(offset.saturating_sub(1)).take(2).any(|byte| byte == b'$');
+        file.at(offset, if is_variable { "a variable is not set" } else { error.message() })
+    })
+}
+
+impl<'a> Document<'a> {
+    /// The table `agent`, `inputs`, `outputs`, `processors`, `aggregators` or `secretstores` of each file. It is empty
+    /// where a file has none.
+    pub fn group(&self, name: &str) -> impl Iterator<Item = &Section<'a>> {
+        let groups = self.parts.iter().flat_map(|part| &part.groups);
+        groups.filter(move |(group, _)| *group == name).map(|(_, section)| section)
+    }
+
+    /// The sections `[[GROUP.NAME]]` of all files.
+    pub fn plugins(&self, group: &str, name: &'a str) -> Result<Vec<Section<'a>>> {
+        let mut plugins = Vec::new();
+        for section in self.group(group) {
+            plugins.extend(section.sections(name)?);
+        }
+        Ok(plugins)
+    }
+
+    /// The tags of `[global_tags]`, and `host` if `[agent]` names one.
+    pub fn global_tags(&self) -> Result<Tags> {
+        let mut tags = Tags::new();
+        for (part, agent) in self.parts.iter().zip(self.group("agent")) {
+            tags.extend(part.root.tags("tags")?);
+            tags.extend(part.root.tags("global_tags")?);
+            let omits_host = agent.flag("omit_hostname")?;
+            if let Some(host) = agent.string("hostname")?
+                && !omits_host
+            {
+                tags.insert("host".into(), host.into());
+            }
+        }
+        Ok(tags)
+    }
+
+    /// What applies to every input.
+    pub fn defaults(&self) -> Result<Defaults> {
+        let mut interval = INTERVAL;
+        for agent in self.group("agent") {
+            interval = agent.duration("interval")?.filter(|own| !own.is_zero()).unwrap_or(interval);
+        }
+        Ok(Defaults { interval, tags: self.global_tags()? })
+    }
+
+    /// For each file, a warning that names the sections and the keys of `[agent]` that were not read so far.
+    pub fn ignored(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for part in &self.parts {
+            let mut names = Vec::new();
+            for (group, section) in &part.groups {
+                names.extend(section.unread().iter().map(|key| format!("{group}.{key}")));
+            }
+            names.extend(part.root.unread().into_iter().map(str::to_owned));
+            if !names.is_empty() {
+                warnings.push(format!("{}: these have no effect: {}", part.name, names.join(", ")));
+            }
+        }
+        warnings
+    }
+}

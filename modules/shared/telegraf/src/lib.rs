@@ -1,0 +1,17 @@
+//! What the images that are configured by Telegraf's files have in common: the loader of these files, the container's
+//! variables, and the topics, statuses, commands and outbox of a poller. It knows no protocol of devices.
+
+mod broker;
+pub mod command;
+pub mod config;
+pub mod health;
+mod image;
+mod reading;
+mod retained;
+pub mod settings;
+mod source;
+
+pub use self::broker::Broker;
+pub use self::image::Image;
+pub use self::reading::{Now, Reading, Series, Tags, topic_level};
+pub use self::source::{CHECK_INTERVAL, Source};

@@ -1,0 +1,63 @@
+//! Readings, their JSON, and the names in their topics. Pure, except for [`Now::since`].
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime};
+
+use serde_json::{Map, Value, json};
+
+pub type Tags = BTreeMap<String, String>;
+
+/// The fields of one series are published in one reading.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Series {
+    pub measurement: String,
+    pub tags: Tags,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Reading {
+    /// The device's levels in topics.
+    pub topic: String,
+    pub series: Series,
+    pub fields: Map<String, Value>,
+    pub unix: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// The time since the start; it does not jump.
+    pub running: Duration,
+    pub unix: Duration,
+}
+
+impl Now {
+    pub fn since(started: Instant) -> Self {
+        Self { running: started.elapsed(), unix: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default() }
+    }
+}
+
+impl Reading {
+    /// The reading as Telegraf's JSON serializer writes it; `unit` is that of the timestamp.
+    pub fn into_json(self, unit: Duration) -> Value {
+        let timestamp = u64::try_from(self.unix.as_nanos() / unit.as_nanos().max(1)).unwrap_or(u64::MAX);
+        let tags: Value = self.series.tags.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+        let fields = Value::Object(self.fields);
+        json!({ "name": self.series.measurement, "tags": tags, "fields": fields, "timestamp": timestamp })
+    }
+}
+
+/// A name as one level of a topic. Different names give different levels.
+pub fn topic_level(name: &str) -> String {
+    let mut level = String::new();
+    for character in name.chars() {
+        // Brokers close the connection at control characters and noncharacters.
+        let is_noncharacter =
+            matches!(character, '\u{fdd0}'..='\u{fdef}') || u32::from(character) & 0xfffe == 0xfffe;
+        if "/+#%@".contains(character) || character.is_control() || is_noncharacter {
+            level.extend(character.to_string().bytes().map(|byte| format!("%{byte:02X}")));
+        } else {
+            level.push(character);
+        }
+    }
+    level
+}

@@ -1,0 +1,169 @@
+//! The container's variables.
+
+use std::fs;
+use std::hash::{BuildHasher as _, RandomState};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sampan_guest::mirrored;
+use sampan_guest::mqtt::Options;
+use sampan_guest::problems::keeps_data;
+
+use crate::Image;
+
+const VOLUME: &str = "/data";
+const SMALLEST_SIZE: u64 = 64 << 10;
+/// The default, which fits a container of 4 MiB.
+pub const LOAD_MEMORY: u64 = 2 << 20;
+/// The node's variables for handlers, which mean nothing to a poller.
+const IGNORED: [&str; 7] =
+    ["TOPICS", "SUBJECTS", "QOS", "GROUP", "CONCURRENCY", "MAX_ATTEMPTS", "DEAD_LETTER_TOPIC"];
+
+/// The settings of a poller.
+pub struct Settings {
+    pub image: Image,
+    /// For the connection that publishes.
+    pub mqtt: Options,
+    /// The first levels of all topics.
+    pub prefix: String,
+    pub data: PathBuf,
+    pub timestamp_unit: Duration,
+    /// How long a message may wait in memory for the broker's acknowledgement.
+    pub write_delay: Duration,
+}
+
+/// A variable that is set and not blank.
+pub fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// The meaning of a variable, if it is set. `expected` describes what `parse` takes.
+pub fn parsed<T>(
+    name: &str,
+    expected: &str,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> Result<Option<T>, String> {
+    variable(name)
+        .map(|text| parse(&text).ok_or_else(|| format!("invalid {name}: expected {expected}")))
+        .transpose()
+}
+
+impl Settings {
+    pub fn from_environment(image: Image) -> Result<Self, String> {
+        let prefix = parsed(&image.variable("TOPIC"), "a topic without wildcards", |topic| {
+            Some(topic.trim_end_matches('/').to_owned()).filter(|topic| is_topic(topic))
+        })?;
+        let timestamp_unit = parsed(&image.variable("TIMESTAMP_UNITS"), "1s, 1ms, 1us or 1ns", |unit| {
+            if ["1s", "1ms", "1us", "1ns"].contains(&unit) {
+                humantime::parse_duration(unit).ok()
+            } else {
+                None
+            }
+        })?;
+        let write_delay =
+            parsed(&image.variable("WRITE_DELAY"), "a duration of at most 1m, such as 1s", |text| {
+                humantime::parse_duration(text).ok().filter(|delay| *delay <= Duration::from_mins(1))
+            })?;
+        let data = data_directory(image, "the readings that wait for the broker")?;
+        let mut mqtt = mqtt_options(image, &data)?;
+        if let Some(size) = size(&image.variable("OUTBOX_BYTES"))? {
+            mqtt.outbox_bytes = size;
+        }
+        for name in
+            IGNORED.map(|name| format!("SAMPAN_MQTT_{name}")).iter().filter(|name| variable(name).is_some())
+        {
+            log::warn!("{name} has no effect on the poller");
+        }
+        Ok(Self {
+            image,
+            mqtt,
+            prefix: prefix.unwrap_or_else(|| image.name.into()),
+            data,
+            timestamp_unit: timestamp_unit.unwrap_or(Duration::from_secs(1)),
+            write_delay: write_delay.unwrap_or_default(),
+        })
+    }
+}
+
+pub(crate) fn is_topic(text: &str) -> bool {
+    !text.is_empty() && !text.contains(|character: char| "+#".contains(character) || character.is_control())
+}
+
+/// A variable with a number of bytes, such as `500Mi`.
+pub fn size(name: &str) -> Result<Option<u64>, String> {
+    parsed(name, "at least 64Ki", bytes)
+}
+
+fn bytes(text: &str) -> Option<u64> {
+    let number = text.trim_end_matches(char::is_alphabetic);
+    let units = [
+        ("", 1),
+        ("k", 1000),
+        ("M", 1_000_000),
+        ("G", 1_000_000_000),
+        ("Ki", 1 << 10),
+        ("Mi", 1 << 20),
+        ("Gi", 1 << 30),
+    ];
+    let (_, unit) = units.into_iter().find(|(suffix, _)| text.strip_prefix(number) == Some(suffix))?;
+    number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes >= SMALLEST_SIZE)
+}
+
+/// Creates the data directory, and tells the node that it has `what`, such as `the readings that wait for the broker`.
+pub fn data_directory(image: Image, what: &str) -> Result<PathBuf, String> {
+    let volume = || Path::new(VOLUME).is_dir().then(|| VOLUME.into());
+    let path = variable(&image.variable("DATA_DIR")).or_else(volume).unwrap_or_else(|| {
+        log::warn!("no volume is mounted at {VOLUME}: {what} are lost with the container");
+        "/tmp".into()
+    });
+    fs::create_dir_all(&path).map_err(|error| format!("failed to create {path}: {error}"))?;
+    keeps_data(Path::new(&path), what);
+    Ok(path.into())
+}
+
+/// The options that the variables `SAMPAN_MQTT_*` give. The outbox and the default client ID are in `data`.
+pub fn mqtt_options(image: Image, data: &Path) -> Result<Options, String> {
+    let id = client_id(image, data);
+    let options = Options::from_env(&id, data.join("outbox")).map_err(|error| error.to_string())?;
+    options.ok_or_else(|| "SAMPAN_MQTT_BROKER is not set".into())
+}
+
+/// The client ID of `SAMPAN_MQTT_CLIENT_ID`, that of earlier runs, or a new one.
+pub fn client_id(image: Image, data: &Path) -> String {
+    if let Some(id) = variable("SAMPAN_MQTT_CLIENT_ID") {
+        return id;
+    }
+    let prefix = format!("{}-", image.name);
+    let path = data.join("client-id");
+    let stored = read_id(&path, &prefix).unwrap_or_else(|error| {
+        log::error!(
+            "the client ID in {} is lost, so a new one is used: {error}; \
+             set SAMPAN_MQTT_CLIENT_ID to go on with the former",
+            path.display()
+        );
+        None
+    });
+    let id = stored.unwrap_or_else(|| format!("{prefix}{:08x}", RandomState::new().hash_one(0) as u32));
+    if let Err(error) = mirrored::write(&path, id.as_bytes()) {
+        log::warn!("failed to save the client ID in {}: {error}", path.display());
+    }
+    id
+}
+
+fn read_id(path: &Path, prefix: &str) -> Result<Option<String>, String> {
+    let Some(bytes) = mirrored::read(path).map_err(|error| error.to_string())? else { return Ok(None) };
+    match String::from_utf8(bytes) {
+        Ok(id) if id.starts_with(prefix) && id.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(Some(id)),
+        _ => Err("the file is damaged".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_parsed_or_refused() {
+        assert_eq!(["500Mi", "100000", "1", "1MB"].map(bytes), [Some(500 << 20), Some(100_000), None, None]);
+    }
+}

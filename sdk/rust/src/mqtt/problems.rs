@@ -1,0 +1,158 @@
+//! Turns what a client has experienced into its pod's problems. Pure: the time comes in as data.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use super::{Options, is_refusal};
+use crate::problems::{Cause, ConnectionWatch, Problem};
+
+/// For how long a loss stays a problem.
+const LOSS_SHOWN: Duration = Duration::from_hours(1);
+
+/// What the program's users call the client's settings, for the advice in [`Client::problems`](super::Client::problems).
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct SettingNames<'a> {
+    /// The broker's address.
+    pub broker: &'a str,
+    /// The login and the certificates.
+    pub credentials: &'a str,
+    /// The client ID.
+    pub client_id: &'a str,
+    /// The size of the outbox.
+    pub outbox_bytes: &'a str,
+}
+
+impl<'a> SettingNames<'a> {
+    /// The variables of [`Options::from_env`], and the program's own setting for the size of the outbox.
+    pub const fn variables(outbox_bytes: &'a str) -> Self {
+        Self {
+            broker: "SAMPAN_MQTT_BROKER",
+            credentials: "SAMPAN_MQTT_USERNAME, SAMPAN_MQTT_PASSWORD and SAMPAN_MQTT_TLS_DIR",
+            client_id: "SAMPAN_MQTT_CLIENT_ID",
+            outbox_bytes,
+        }
+    }
+}
+
+/// The counters of a client's store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counters {
+    pub damaged: u64,
+    pub rejected_bytes: u64,
+    pub dropped_bytes: u64,
+}
+
+pub(super) struct History {
+    pub connection: ConnectionWatch,
+    /// The filters that the program wants.
+    pub filters: BTreeSet<String>,
+    counters: Counters,
+    /// The report of the first message that was set aside. Later ones would change the problem again and again.
+    rejection: Option<String>,
+    /// Why the outbox has not taken the last messages.
+    write_error: Option<String>,
+    damaged_at: Option<Duration>,
+    dropped_at: Option<Duration>,
+}
+
+impl History {
+    pub fn new(options: &Options, counters: Counters) -> Self {
+        let mut connection = ConnectionWatch::new(format!("the broker at {}", options.address), "");
+        // The first attempt may take longer than a peer may be away.
+        connection.failed(Duration::ZERO, "it has not responded yet");
+        Self {
+            connection,
+            filters: BTreeSet::new(),
+            counters,
+            rejection: None,
+            write_error: None,
+            damaged_at: None,
+            dropped_at: None,
+        }
+    }
+
+    pub fn disconnected(&mut self, error: &io::Error, now: Duration) {
+        if is_refusal(error) {
+            self.connection.refused(now, error);
+        } else {
+            self.connection.failed(now, error);
+        }
+    }
+
+    /// Records the result of adding messages to the outbox.
+    pub fn stored(&mut self, result: &io::Result<()>) {
+        match result {
+            Ok(()) => self.write_error = None,
+            // That is the message's fault.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {}
+            Err(error) => self.write_error = Some(error.to_string()),
+        }
+    }
+
+    /// Follows the store. `report` is that of a message that was just given up.
+    pub fn count(&mut self, counters: Counters, report: Option<&str>, now: Duration) {
+        if counters.damaged > self.counters.damaged {
+            self.damaged_at = Some(now);
+        }
+        if counters.dropped_bytes > self.counters.dropped_bytes {
+            self.dropped_at = Some(now);
+        }
+        if counters.rejected_bytes == 0 {
+            self.rejection = None;
+        } else if counters.rejected_bytes > self.counters.rejected_bytes && self.rejection.is_none() {
+            self.rejection = report.map(str::to_owned);
+        }
+        self.counters = counters;
+    }
+
+    pub fn problems(
+        &self,
+        names: SettingNames<'_>,
+        is_refused: impl Fn(&str) -> bool,
+        now: Duration,
+    ) -> Vec<Problem> {
+        let SettingNames { broker, credentials, client_id, outbox_bytes } = names;
+        let mut connection = self.connection.clone();
+        connection.if_unreachable = format!("check that it runs, and check {broker}");
+        connection.if_refused = format!("check {credentials}");
+        connection.if_unstable =
+            format!("another client may have the same ID: give each its own {client_id}");
+        let mut problems = Vec::from_iter(connection.problem(now));
+        let mut add = |reason, message| problems.push(Problem::new(reason, Cause::Other, message));
+        let is_recent = |time: Option<Duration>| time.is_some_and(|time| now < time + LOSS_SHOWN);
+        if let Some(filter) = self.filters.iter().find(|filter| is_refused(filter)) {
+            let cure = "allow it in the broker's access rules";
+            add("SubscriptionRefused", format!("the broker refuses the subscription to {filter}; {cure}"));
+        }
+        if self.counters.rejected_bytes > 0 {
+            let example =
+                self.rejection.as_ref().map(|report| format!(", such as {report}")).unwrap_or_default();
+            let cure = "check the broker's access rules and limits";
+            add(
+                "MessagesRejected",
+                format!("the broker has rejected messages, which are set aside{example}; {cure}"),
+            );
+        }
+        if let Some(error) = &self.write_error {
+            let cure = format!("raise {outbox_bytes}, or make room on the volume");
+            add("StorageFull", format!("the outbox takes no new messages: {error}; {cure}"));
+        }
+        if is_recent(self.dropped_at) {
+            let cure = format!("raise {outbox_bytes}, or make room on the volume");
+            add(
+                "MessagesDropped",
+                format!("the outbox was full, and has dropped its oldest messages; {cure}"),
+            );
+        }
+        if is_recent(self.damaged_at) {
+            let cure = "check the disk of its volume";
+            add(
+                "DataLost",
+                format!("messages are lost in a damaged file of the outbox, which the log names; {cure}"),
+            );
+        }
+        problems
+    }
+}
