@@ -3,8 +3,10 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use super::frame::{BROADCAST, EXCEPTION, Frame, Framing};
-use super::request::{Failure, Request, mismatch};
+use super::exchange::{Conclusion, Exchange, RTU_OVERHEAD, Time};
+use super::frame::{BROADCAST, Framing};
+use super::quirks::{Echo, Quirk, Workarounds};
+use super::request::{Failure, Request};
 use crate::device::serial::{Port, Settings};
 use crate::host::Deadline;
 use crate::net::{self, Dial, Link};
@@ -13,8 +15,8 @@ use crate::net::{self, Dial, Link};
 const TURNAROUND: Duration = Duration::from_millis(100);
 /// The pause between RTU frames from 19,200 baud on; below that it is 3.5 characters.
 const SHORTEST_PAUSE: Duration = Duration::from_micros(1750);
-/// The unit and the checksum.
-const RTU_OVERHEAD: usize = 3;
+/// The pause between the read that looks for an echo and the write, for devices that need one between requests.
+const PAUSE_AFTER_TEST: Duration = Duration::from_millis(100);
 
 type Open = Box<dyn FnMut(Duration) -> io::Result<Dial>>;
 
@@ -28,8 +30,11 @@ pub struct Channel {
     pub timeout: Duration,
     /// The pause between opening the link and the first request; none at first.
     pub pause_after_connect: Duration,
-    /// Whether a response over TCP must name the request's unit.
-    pub(super) checks_unit: bool,
+    workarounds: Workarounds,
+    /// Whether the line echoes, as far as the responses have shown.
+    has_echoed: Option<bool>,
+    /// Whether a read has looked for an echo on behalf of the pending request.
+    has_tested_echo: bool,
     framing: Framing,
     /// The time that a byte takes on a serial line.
     per_byte: Duration,
@@ -43,7 +48,7 @@ pub struct Channel {
 enum Stage {
     Closed,
     Dialing(Dial, Deadline),
-    /// A new link, and the end of its pause.
+    /// A link, and the end of the pause before the request.
     Opened(Box<dyn Link>, Deadline),
     /// A used link, whose old bytes are discarded until it is `quiet`.
     Draining {
@@ -53,9 +58,17 @@ enum Stage {
     },
     Sent {
         link: Box<dyn Link>,
-        input: Vec<u8>,
+        exchange: Box<Exchange>,
+        purpose: Purpose,
         limit: Deadline,
     },
+}
+
+#[derive(Clone, Copy)]
+enum Purpose {
+    Request,
+    /// A read that shows whether the line echoes, before a write whose echo would look like its confirmation.
+    EchoTest,
 }
 
 enum Step {
@@ -93,7 +106,9 @@ impl Channel {
         Self {
             timeout: Duration::from_secs(1),
             pause_after_connect: Duration::ZERO,
-            checks_unit: true,
+            workarounds: Workarounds::default(),
+            has_echoed: None,
+            has_tested_echo: false,
             framing,
             per_byte: Duration::ZERO,
             open,
@@ -103,11 +118,17 @@ impl Channel {
         }
     }
 
+    /// Sets what it tolerates from the next request on.
+    pub fn set_workarounds(&mut self, workarounds: Workarounds) {
+        self.workarounds = workarounds;
+    }
+
     /// Begins a request, which [`Channel::poll`] carries out. A pending one is given up, with its link.
     pub fn start(&mut self, unit: u8, request: Request) {
         let (quiet, limit) = (Deadline::after(self.frame_pause()), Deadline::after(self.timeout));
         let stage = self.idle.take().map_or(Stage::Closed, |link| Stage::Draining { link, quiet, limit });
         self.pending = Some((unit, request, stage));
+        self.has_tested_echo = false;
     }
 
     /// Whether a request has begun and has no result yet.
@@ -173,20 +194,28 @@ impl Channel {
             }
             Stage::Draining { mut link, quiet, limit } => match link.receive(time.min(quiet.left())) {
                 // Devices close idle connections.
-                Err(_) => Step::Next(Stage::Closed),
+                Err(_) => {
+                    self.link_has_failed();
+                    Step::Next(Stage::Closed)
+                }
                 Ok(bytes) if !bytes.is_empty() && !limit.passed() => {
                     Step::Waiting(Stage::Draining { link, quiet: Deadline::after(self.frame_pause()), limit })
                 }
                 Ok(_) if quiet.passed() => self.send(link, unit, request)?,
                 Ok(_) => Step::Waiting(Stage::Draining { link, quiet, limit }),
             },
-            Stage::Sent { mut link, mut input, limit } => {
-                input.extend(link.receive(time.min(limit.left())).map_err(Failure::Unconfirmed)?);
-                let Some(pdu) = self.response(unit, request, &mut input, limit)? else {
-                    return Ok(Step::Waiting(Stage::Sent { link, input, limit }));
+            Stage::Sent { mut link, mut exchange, purpose, limit } => {
+                let received = link.receive(time.min(limit.left())).inspect_err(|_| self.link_has_failed());
+                exchange.input.extend(received.map_err(|error| purpose.failure(error))?);
+                let Some(values) = self.conclude(unit, &mut exchange, limit) else {
+                    return Ok(Step::Waiting(Stage::Sent { link, exchange, purpose, limit }));
                 };
-                let values = if self.is_broadcast(unit) { Ok(Vec::new()) } else { request.values(&pdu) };
-                self.idle = Some(link).filter(|_| !matches!(values, Err(Failure::Unconfirmed(_))));
+                if let Purpose::EchoTest = purpose {
+                    return self.end_echo_test(link, &exchange);
+                }
+                if !matches!(values, Err(Failure::Unconfirmed(_))) {
+                    self.idle = Some(link);
+                }
                 Step::Done(values?)
             }
         })
@@ -196,49 +225,82 @@ impl Channel {
         if self.framing == Framing::Tcp {
             self.transaction = self.transaction.wrapping_add(1);
         }
-        let frame = Frame { transaction: self.transaction, unit, pdu: request.pdu.clone() };
-        let bytes = self.framing.encode(&frame);
-        link.send(&bytes, self.timeout).map_err(Failure::Unconfirmed)?;
-        let on_line = self.per_byte * (bytes.len() + request.response_bytes() + RTU_OVERHEAD) as u32;
+        let (request, purpose) = match request.read_of_same_address() {
+            Some(read) if self.needs_echo_test(unit) => (read, Purpose::EchoTest),
+            _ => (request.clone(), Purpose::Request),
+        };
+        let response_bytes = request.response_bytes() + RTU_OVERHEAD;
+        let exchange =
+            Exchange::new(self.framing, (self.transaction, unit), request, self.workarounds, self.echoes());
+        link.send(&exchange.sent, self.timeout).map_err(|error| purpose.failure(error))?;
+        let on_line = self.per_byte * (exchange.sent.len() + response_bytes) as u32;
         let time = if self.is_broadcast(unit) { TURNAROUND } else { self.timeout };
         let limit = Deadline::after(time.saturating_add(on_line));
-        Ok(Step::Next(Stage::Sent { link, input: Vec::new(), limit }))
+        Ok(Step::Next(Stage::Sent { link, exchange: Box::new(exchange), purpose, limit }))
     }
 
-    /// The response's PDU, once it is in the input.
-    fn response(
-        &self,
+    /// The result of an exchange, once it has one.
+    fn conclude(
+        &mut self,
         unit: u8,
-        request: &Request,
-        input: &mut Vec<u8>,
+        exchange: &mut Exchange,
         limit: Deadline,
-    ) -> Result<Option<Vec<u8>>, Failure> {
+    ) -> Option<Result<Vec<u16>, Failure>> {
         if self.is_broadcast(unit) {
-            input.clear();
-            return Ok(limit.passed().then(Vec::new));
+            exchange.input.clear();
+            return limit.passed().then(|| Ok(Vec::new()));
         }
-        let rtu_length = |bytes: &[u8]| match *bytes {
-            [from, function, ..] if from == unit => {
-                Some(RTU_OVERHEAD + if function & EXCEPTION == 0 { request.response_bytes() } else { 2 })
-            }
-            _ => None,
+        let Conclusion { values, has_echoed } =
+            exchange.conclude(if limit.passed() { Time::Over } else { Time::Left })?;
+        self.has_echoed = match (self.has_echoed, has_echoed) {
+            // One echo may have been lost, and the next must not pass for a confirmation.
+            (Some(true), Some(false)) => None,
+            (known, shown) => shown.or(known),
         };
-        while let Some(frame) = self.framing.take(input, rtu_length).map_err(Failure::Unconfirmed)? {
-            if frame.transaction == self.transaction {
-                return if self.checks_unit && frame.unit != unit {
-                    Err(mismatch())
-                } else {
-                    Ok(Some(frame.pdu))
-                };
-            }
+        Some(values)
+    }
+
+    /// Whether the line echoes, if that is known.
+    fn echoes(&self) -> Option<bool> {
+        match self.workarounds.echo {
+            Echo::Detect => self.has_echoed,
+            Echo::Present => Some(true),
+            Echo::Absent => Some(false),
         }
-        if !limit.passed() {
-            return Ok(None);
+    }
+
+    /// The next link may lead through another adapter.
+    fn link_has_failed(&mut self) {
+        if self.has_echoed == Some(false) {
+            self.has_echoed = None;
         }
-        Err(Failure::Unconfirmed(if input.is_empty() {
-            io::Error::new(ErrorKind::TimedOut, format!("unit {unit} does not answer"))
-        } else {
-            io::Error::new(ErrorKind::InvalidData, "the answer is incomplete or has a wrong checksum")
-        }))
+    }
+
+    fn needs_echo_test(&self, unit: u8) -> bool {
+        self.framing == Framing::Rtu
+            && !self.is_broadcast(unit)
+            && self.echoes().is_none()
+            && !self.has_tested_echo
+    }
+
+    fn end_echo_test(&mut self, link: Box<dyn Link>, test: &Exchange) -> Result<Step, Failure> {
+        self.has_tested_echo = true;
+        let pause = match self.echoes() {
+            Some(_) => PAUSE_AFTER_TEST.max(self.frame_pause()),
+            // The device may ignore reads of this address. A pause would discard an echo that is late.
+            None if test.input.is_empty() => Duration::ZERO,
+            None => return Err(Failure::NotSent(Quirk::Noise.into())),
+        };
+        Ok(Step::Next(Stage::Opened(link, Deadline::after(pause))))
+    }
+}
+
+impl Purpose {
+    /// What an error of the link means for the pending request.
+    fn failure(self, error: io::Error) -> Failure {
+        match self {
+            Self::Request => Failure::Unconfirmed(error),
+            Self::EchoTest => Failure::NotSent(error),
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use super::{Channel, Failure, Framing, Request, Table};
+use super::{Channel, Failure, Framing, Request, Table, Workarounds};
 use crate::device::serial::Settings;
 use crate::net::Link;
 
@@ -76,10 +76,16 @@ impl Client {
         Self::new(Channel::over(framing, open))
     }
 
-    fn new(mut channel: Channel) -> Self {
+    fn new(channel: Channel) -> Self {
+        let mut client = Self { timeout: channel.timeout, channel };
+        client.set_workarounds(Workarounds::default());
+        client
+    }
+
+    /// Sets what it tolerates from the next request on. It always ignores the unit of a response over TCP.
+    pub fn set_workarounds(&mut self, workarounds: Workarounds) {
         // Some devices respond over TCP with a fixed unit.
-        channel.checks_unit = false;
-        Self { timeout: channel.timeout, channel }
+        self.channel.set_workarounds(Workarounds { ignores_unit: true, ..workarounds });
     }
 
     /// Reads up to 2,000 coils (function 1).

@@ -83,11 +83,15 @@ fn tcp_frame(input: &[u8]) -> io::Result<Option<(Frame, usize)>> {
             Ok(input.get(7..end).map(|pdu| (Frame { transaction, unit, pdu: pdu.to_vec() }, end)))
         }
         _ if input.len() < 7 => Ok(None),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the other side does not speak Modbus TCP")),
+        _ => Err(not_modbus()),
     }
 }
 
-fn crc(bytes: &[u8]) -> u16 {
+pub(super) fn not_modbus() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the other side does not speak Modbus TCP")
+}
+
+pub(super) fn crc(bytes: &[u8]) -> u16 {
     let shift = |crc: u16, _| if crc & 1 == 1 { (crc >> 1) ^ 0xa001 } else { crc >> 1 };
     bytes.iter().fold(0xffff, |crc, byte| (0..8).fold(crc ^ u16::from(*byte), shift))
 }

@@ -12,12 +12,15 @@
 
 mod channel;
 mod client;
+mod exchange;
 mod frame;
+mod quirks;
 mod request;
 mod server;
 
 pub use channel::Channel;
 pub use client::{Client, Error};
 pub use frame::Framing;
+pub use quirks::{Echo, Quirk, Workarounds};
 pub use request::{Failure, Request, Table};
 pub use server::Server;

@@ -4,6 +4,9 @@ use std::io::{self, ErrorKind};
 
 use super::frame::*;
 
+/// The most bytes after a response's data that count as a quirk.
+pub(super) const MAX_EXTRA_BYTES: usize = 2;
+
 /// One of a device's four tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
@@ -100,6 +103,42 @@ impl Request {
     /// The length of the response's PDU.
     pub(super) fn response_bytes(&self) -> usize {
         self.prefix.len() + if self.reads_bits() { self.count.div_ceil(8) } else { 2 * self.count }
+    }
+
+    /// The length of the PDU of a response that begins with this function code.
+    pub(super) fn pdu_bytes(&self, function: u8) -> usize {
+        if function & EXCEPTION == 0 { self.response_bytes() } else { 2 }
+    }
+
+    /// Whether its confirmation is a copy of it.
+    pub(super) fn is_own_confirmation(&self) -> bool {
+        self.pdu == self.prefix
+    }
+
+    /// For a write of one value, the request that reads its address.
+    pub(super) fn read_of_same_address(&self) -> Option<Self> {
+        let (table, address) = match *self.pdu.as_slice() {
+            [WRITE_COIL, high, low, ..] => (Table::Coils, [high, low]),
+            [WRITE_REGISTER, high, low, ..] => (Table::HoldingRegisters, [high, low]),
+            _ => return None,
+        };
+        Self::read(table, u16::from_be_bytes(address), 1).ok()
+    }
+
+    /// The PDU as it should be, if it is a response to this request that has at most a few bytes too many.
+    pub(super) fn without_extra_bytes(&self, pdu: &[u8]) -> Option<Vec<u8>> {
+        let (exact, extra) = pdu.split_at_checked(self.pdu_bytes(*pdu.first()?))?;
+        let mut exact = exact.to_vec();
+        // A count that is higher by two is that of a response to another request.
+        if let ([function, count, ..], [wanted_function, wanted]) =
+            (exact.as_mut_slice(), self.prefix.as_slice())
+            && function == wanted_function
+            && wanted.checked_add(1) == Some(*count)
+        {
+            *count = *wanted;
+        }
+        let is_response = !matches!(self.values(&exact), Err(Failure::Unconfirmed(_)));
+        (is_response && extra.len() <= MAX_EXTRA_BYTES).then_some(exact)
     }
 
     /// The values in a response's PDU, if its function and length are this request's.

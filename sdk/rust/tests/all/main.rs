@@ -9,6 +9,7 @@
 
 mod cloud;
 mod modbus;
+mod modbus_quirks;
 mod mqtt;
 
 /// Far longer than any test takes, so that a hanging test fails.
