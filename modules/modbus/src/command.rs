@@ -7,17 +7,25 @@ use sampan_telegraf::Now;
 use sampan_telegraf::command::{Accepted, Command, Outcome, Seen, Target};
 use serde_json::Value;
 
-use crate::map::{Device, Field};
+use crate::codec::{Codec, Output};
+use crate::map::{Device, Field, factor};
 
 /// A command that passed all checks.
 #[derive(Debug)]
 pub struct Write {
     /// An index into the device's fields.
     pub field: usize,
-    pub request: Request,
+    pub content: Content,
     pub outcome: Outcome,
     /// For how long it may wait.
     pub lifetime: Duration,
+}
+
+#[derive(Debug)]
+pub enum Content {
+    Request(Request),
+    /// A value that becomes a request once the field's scale factor has been read.
+    Unscaled(Value),
 }
 
 /// The write for a writable field of the device, or why there is none.
@@ -31,29 +39,43 @@ pub fn check(
     let field =
         device.fields.get(index).filter(|field| field.is_writable).ok_or("the field is not writable")?;
     let target = Target { field: &field.name, requires_timestamp: device.options.requires_timestamp };
-    let encode =
-        |value: &Value| request(device, field, &words(field, value)?).map_err(|error| error.to_string());
-    let Accepted { write, outcome, lifetime } = command.accept(target, seen, now, encode)?;
-    Ok(Write { field: index, request: write, outcome, lifetime })
+    let content = |value: &Value| {
+        if field.factor.is_none() {
+            return encode(device, field, field.codec, value).map(Content::Request);
+        }
+        check_range(field, value.as_f64().ok_or("the value is not a number")?, 0.0)?;
+        Ok(Content::Unscaled(value.clone()))
+    };
+    let Accepted { write, outcome, lifetime } = command.accept(target, seen, now, content)?;
+    Ok(Write { field: index, content: write, outcome, lifetime })
 }
 
-/// The registers for a value within the field's range, also after rounding.
-fn words(field: &Field, value: &Value) -> Result<Vec<u16>, String> {
-    let words = field.codec.encode(value)?;
-    let number = |value: &Value| value.as_f64().or_else(|| value.as_bool().map(|on| u8::from(on).into()));
-    let exact = crate::codec::Codec { output: crate::codec::Output::Float, ..field.codec };
-    // The stored value may be off by the error of a binary fraction.
-    let stored =
-        exact.decode(&words).ok().as_ref().and_then(number).map(|stored| (stored, stored.abs() * 1e-7));
-    for (number, tolerance) in number(value).map(|number| (number, 0.0)).into_iter().chain(stored) {
-        if let Some(min) = field.min.filter(|min| number + tolerance < *min) {
-            return Err(format!("{number} is below the minimum of {min}"));
-        }
-        if let Some(max) = field.max.filter(|max| number - tolerance > *max) {
-            return Err(format!("{number} is above the maximum of {max}"));
-        }
+/// The request for a value within the field's range, also after rounding. `codec` includes the field's scale factor.
+pub fn encode(device: &Device, field: &Field, codec: Codec, value: &Value) -> Result<Request, String> {
+    let words = codec.encode(value)?;
+    if field.factor.is_some() && factor::is_not_implemented(codec, &words) {
+        return Err(format!("{value} would be stored as the mark for a value that is not implemented"));
     }
-    Ok(words)
+    let number = |value: &Value| value.as_f64().or_else(|| value.as_bool().map(|on| u8::from(on).into()));
+    if let Some(number) = number(value) {
+        check_range(field, number, 0.0)?;
+    }
+    let exact = Codec { output: Output::Float, ..codec };
+    if let Some(stored) = exact.decode(&words).ok().as_ref().and_then(number) {
+        // The stored value may be off by the error of a binary fraction.
+        check_range(field, stored, stored.abs() * 1e-7)?;
+    }
+    request(device, field, &words).map_err(|error| error.to_string())
+}
+
+fn check_range(field: &Field, number: f64, tolerance: f64) -> Result<(), String> {
+    if let Some(min) = field.min.filter(|min| number + tolerance < *min) {
+        return Err(format!("{number} is below the minimum of {min}"));
+    }
+    if let Some(max) = field.max.filter(|max| number - tolerance > *max) {
+        return Err(format!("{number} is above the maximum of {max}"));
+    }
+    Ok(())
 }
 
 fn request(device: &Device, field: &Field, words: &[u16]) -> std::io::Result<Request> {
@@ -78,8 +100,10 @@ mod tests {
 
     fn check(extra: &str, message: &Message, seen: &mut Seen) -> Result<Vec<u8>, String> {
         let device = devices(&format!("{extra}\n{MAP}")).remove(0);
-        super::check(&Command::parse("m/1", "a", message), &device, 0, seen, NOW)
-            .map(|write| write.request.pdu().to_vec())
+        match super::check(&Command::parse("m/1", "a", message), &device, 0, seen, NOW)?.content {
+            Content::Request(request) => Ok(request.pdu().to_vec()),
+            other => panic!("{other:?}"),
+        }
     }
 
     #[test]

@@ -41,8 +41,7 @@ fn check() -> Result<(), String> {
         for block in &device.blocks {
             let fields = block.fields.iter().filter_map(|index| device.fields.get(*index));
             let names: Vec<_> = fields.map(|field| field.name.as_str()).collect();
-            let (table, addresses) = (map::table_name(block.table), &block.addresses);
-            println!("  {table} {} to {}: {}", addresses.start, addresses.end - 1, names.join(", "));
+            println!("  {block}: {}", names.join(", "));
         }
     }
     Ok(())

@@ -1,17 +1,18 @@
 //! The poller's loop: it carries out what each controller's [`Bus`] decides, and never blocks on one of them for long.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use sampan_guest::device::serial;
 use sampan_guest::modbus::Channel;
+use sampan_guest::mqtt::Message;
 use sampan_guest::net::Pollable;
 use sampan_guest::problems::Reporter;
 use sampan_guest::{readiness, shutdown};
 use sampan_telegraf::command::{Command, Seen, Status};
 use sampan_telegraf::health::{Cures, Health, State};
 use sampan_telegraf::settings::Settings;
-use sampan_telegraf::{Broker, CHECK_INTERVAL, Now, Source, topic_level};
+use sampan_telegraf::{Broker, CHECK_INTERVAL, Now, Reading, RetainedSeries, Source, topic_level};
 
 use crate::bus::{Bus, Job, Output};
 use crate::map::{self, Device, Link, Map};
@@ -19,7 +20,7 @@ use crate::{IMAGE, command};
 
 const CURES: Cures = Cures {
     if_unreachable: "check the device, and its controller, slave_id and timeout in the map",
-    if_fields_fail: "check the address and type of these fields in the map",
+    if_fields_fail: "compare the map with the device's manual",
 };
 /// The longest wait for one response: while nothing else is pending, and while something is. A serial port cannot be
 /// awaited together with anything else.
@@ -31,6 +32,7 @@ const STOPPING: &str = "the poller is stopping";
 const RELOADING: &str = "the map is being replaced";
 
 struct Poller {
+    settings: Settings,
     started: Instant,
     broker: Broker,
     source: Source<Map>,
@@ -38,6 +40,7 @@ struct Poller {
     controllers: BTreeMap<String, Controller>,
     /// A new map, which waits for the writes in progress.
     next_map: Option<Map>,
+    retained: RetainedSeries,
     seen: Seen,
     reporter: Reporter,
 }
@@ -53,10 +56,12 @@ pub fn run() -> Result<(), String> {
     let mut source = Source::from_environment(IMAGE, Some(&settings.data), map::parse)?;
     let mut poller = Poller {
         broker: Broker::open(&settings)?,
+        settings,
         started: Instant::now(),
         next_map: Some(source.first()?),
         source,
         controllers: BTreeMap::new(),
+        retained: RetainedSeries::default(),
         seen: Seen::default(),
         reporter: Reporter::default(),
     };
@@ -94,6 +99,7 @@ impl Controller {
         let (_, channel) = self.channel.get_or_insert_with(|| (device.link.clone(), open(&device.link)));
         (channel.timeout, channel.pause_after_connect) =
             (device.options.timeout, device.options.pause_after_connect);
+        channel.set_workarounds(device.options.workarounds);
         channel.start(device.unit, request);
     }
 
@@ -158,7 +164,11 @@ impl Poller {
         let is_writable = |device: &&Device| device.fields.iter().any(|field| field.is_writable);
         self.broker.subscribe(devices.iter().filter(is_writable).map(|device| device.topic.as_str()));
         let topics = devices.iter().map(|device| device.topic.clone()).collect();
-        self.broker.set_devices(&topics, BTreeSet::new());
+        let retaining = devices.iter().filter(|device| device.options.retains);
+        let series =
+            retaining.flat_map(|device| device.series.iter().map(|series| (device.topic.as_str(), series)));
+        self.retained = RetainedSeries::new(&self.settings.prefix, series);
+        self.broker.set_devices(&topics, self.retained.topics());
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for device in devices {
             groups.entry(device.link.controller().to_owned()).or_default().push(device);
@@ -168,10 +178,20 @@ impl Poller {
         });
         let now = self.started.elapsed();
         for (name, devices) in groups {
-            self.controllers
-                .entry(name)
-                .or_insert_with(|| Controller { bus: Bus::new(devices, now), channel: None });
+            if self.controllers.contains_key(&name) {
+                continue;
+            }
+            devices.iter().for_each(|device| self.broker.reset_health(&device.topic));
+            self.controllers.insert(name, Controller { bus: Bus::new(devices, now), channel: None });
         }
+        // A series may have another topic now.
+        self.repeat_retained();
+    }
+
+    /// Makes `on_change` publish the next of the readings that are retained.
+    fn repeat_retained(&mut self) {
+        let jobs = self.buses().flat_map(|bus| &mut bus.jobs);
+        jobs.filter(|job| job.device.options.retains).for_each(Job::forget_published);
     }
 
     /// Does what can be done without waiting. With a `refusal`, no further write is sent.
@@ -202,6 +222,9 @@ impl Poller {
             first.receive(std::mem::take(&mut time).min(limit), self.started);
         }
         self.broker.poll(time, stop.as_slice());
+        if self.broker.take_reconnection() {
+            self.repeat_retained();
+        }
     }
 
     fn command(&mut self, command: Command) {
@@ -230,7 +253,7 @@ impl Poller {
     fn publish(&mut self, outputs: Vec<Output>) {
         for output in outputs {
             match output {
-                Output::Reading(reading) => self.broker.add(self.broker.reading(reading)),
+                Output::Reading { reading, is_split } => self.add_reading(reading, is_split),
                 Output::Outcome(outcome) => self.broker.add_result(outcome),
                 Output::Health(topic) => self.report_health(&topic),
                 Output::Close => {}
@@ -238,6 +261,19 @@ impl Poller {
         }
         if !self.broker.store() {
             self.buses().flat_map(|bus| &mut bus.jobs).for_each(Job::forget_published);
+        }
+    }
+
+    fn add_reading(&mut self, reading: Reading, is_split: bool) {
+        let device = reading.topic.clone();
+        let series = reading.series.clone();
+        let mut json = reading.into_json(self.settings.timestamp_unit);
+        if is_split && let Some(object) = json.as_object_mut() {
+            object.insert("split".into(), true.into());
+        }
+        let message = Message::new(self.broker.topic(&device, "readings"), json.to_string());
+        for message in self.retained.messages(&device, &series, message) {
+            self.broker.add(message);
         }
     }
 

@@ -1,37 +1,40 @@
 //! The devices of one controller: which request is sent next, and what its result means. No I/O and no clock.
 //!
 //! Polls, writes and probes go in the order in which they became due. A unit that has missed a response is *suspect*:
-//! it gets only probes, whose values are discarded, until it responds. With RTU it is then left alone for one timeout,
+//! it gets only probes, whose values are discarded, until it responds. Without transaction IDs it is then left alone for one timeout,
 //! so that responses that are still on their way cannot pass for those of later requests.
 
+mod attempt;
 mod job;
+mod requests;
+mod silence;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::ErrorKind;
 use std::time::Duration;
 
-use sampan_guest::modbus::{Error, Failure, Framing, Request};
+use sampan_guest::modbus::{Error, Failure, Request};
 use sampan_telegraf::command::{Outcome, Status};
-use sampan_telegraf::health::State;
 use sampan_telegraf::{Now, Reading};
 
 pub use self::job::Job;
-use crate::command::Write;
+use self::silence::{NO_RESPONSE, Silence, describe, describe_unsent, response};
+use crate::command::{self, Content, Write};
 use crate::map::{Block, Device};
 
 const MAX_WAITING_WRITES: usize = 32;
 const LONGEST_BACKOFF: Duration = Duration::from_secs(30);
-const NO_RESPONSE: &str = "the device does not respond";
-/// The exceptions with which a gateway says that the device did not respond.
-const GATEWAY_EXCEPTIONS: [u8; 2] = [10, 11];
 /// The exceptions that leave open whether a write took effect: device failure, acknowledge, and a gateway's timeout.
 const AMBIGUOUS_EXCEPTIONS: [u8; 3] = [4, 5, 11];
 
 #[derive(Debug, PartialEq)]
 pub enum Output {
-    Reading(Reading),
+    Reading {
+        reading: Reading,
+        /// Whether it has values from a request of the map that took several responses.
+        is_split: bool,
+    },
     /// The health of a job with this topic has changed.
     Health(String),
     Outcome(Outcome),
@@ -69,7 +72,7 @@ struct Waiting {
     unit: u8,
     field: usize,
     /// `None` once it was sent, so that it cannot be sent again. The field is then read back.
-    request: Option<Request>,
+    content: Option<Content>,
     /// What is reported if nothing more happens.
     outcome: Outcome,
     arrived: Duration,
@@ -79,6 +82,8 @@ struct Waiting {
 enum Purpose {
     Poll,
     Probe,
+    /// The scale factor for a write.
+    Factor(Waiting, Block),
     Write(Waiting),
     ReadBack(Waiting, Block),
 }
@@ -94,7 +99,7 @@ impl Bus {
     pub fn new(devices: Vec<Device>, now: Duration) -> Self {
         // An earlier run or map may have left a request unanswered.
         let unit = |device: &Device| {
-            let probe_at = (device.link.framing() == Framing::Rtu).then_some(now);
+            let probe_at = device.lacks_transactions().then_some(now);
             (device.unit, Unit { probe_at, ..Unit::default() })
         };
         Self {
@@ -111,12 +116,19 @@ impl Bus {
 
     /// Queues a write to a field of a job.
     pub fn write(&mut self, job: usize, write: Write, now: Duration) {
-        let Write { field, request, outcome, lifetime } = write;
+        let Write { field, content, outcome, lifetime } = write;
         match self.jobs.get(job).filter(|_| self.writes.len() < MAX_WAITING_WRITES) {
             Some(Job { device: Device { unit, .. }, .. }) => {
                 let outcome = outcome.with(Status::Refused, "the command expired before the bus was free");
-                let (unit, request, expires) = (*unit, Some(request), now + lifetime);
-                self.writes.push_back(Waiting { job, unit, field, request, outcome, arrived: now, expires });
+                self.writes.push_back(Waiting {
+                    job,
+                    unit: *unit,
+                    field,
+                    content: Some(content),
+                    outcome,
+                    arrived: now,
+                    expires: now + lifetime,
+                });
             }
             None => self.report(outcome.with(Status::Refused, "too many commands are waiting")),
         }
@@ -124,18 +136,20 @@ impl Bus {
 
     /// Whether a command has no result yet.
     pub fn has_writes(&self) -> bool {
-        !self.writes.is_empty() || matches!(self.sent, Some((_, Purpose::Write(_) | Purpose::ReadBack(..))))
+        !self.writes.is_empty() || !matches!(self.sent, None | Some((_, Purpose::Poll | Purpose::Probe)))
     }
 
     /// Refuses the writes that were not sent.
     pub fn cancel_writes(&mut self, why: &str) {
-        self.end_writes(why, |write| write.request.is_some());
+        self.end_writes(why, |write| write.content.is_some());
     }
 
     /// Reports all commands as they stand. The caller sends no further request.
     pub fn abandon_writes(&mut self, why: &str) {
-        if let Some((_, Purpose::Write(write) | Purpose::ReadBack(write, _))) = self.sent.take() {
-            self.report(write.outcome);
+        match self.sent.take() {
+            Some((_, Purpose::Write(write) | Purpose::ReadBack(write, _))) => self.report(write.outcome),
+            Some((_, Purpose::Factor(write, _))) => self.report(write.outcome.with(Status::Refused, why)),
+            _ => {}
         }
         self.end_writes(why, |_| true);
     }
@@ -159,12 +173,16 @@ impl Bus {
             }
             Turn::Write(index) => {
                 let mut write = self.writes.remove(index)?;
-                if let Some(request) = write.request.take() {
-                    write.outcome = write.outcome.with(Status::Unknown, NO_RESPONSE);
-                    (write.job, request, Purpose::Write(write))
-                } else {
-                    let block = Block::covering(&[write.field], &self.jobs.get(write.job)?.device.fields)?;
-                    (write.job, read(&block)?, Purpose::ReadBack(write, block))
+                let block = Block::covering(&[write.field], &self.jobs.get(write.job)?.device.fields)?;
+                match write.content.take() {
+                    Some(Content::Request(request)) => {
+                        write.outcome = write.outcome.with(Status::Unknown, NO_RESPONSE);
+                        (write.job, request, Purpose::Write(write))
+                    }
+                    content @ Some(Content::Unscaled(_)) => {
+                        (write.job, read(&block)?, Purpose::Factor(Waiting { content, ..write }, block))
+                    }
+                    None => (write.job, read(&block)?, Purpose::ReadBack(write, block)),
                 }
             }
         };
@@ -202,18 +220,30 @@ impl Bus {
     pub fn complete(&mut self, result: &Result<Vec<u16>, Failure>, now: Now) {
         let Some((index, purpose)) = self.sent.take() else { return };
         let Some(job) = self.jobs.get_mut(index) else { return };
-        let (id, options, framing) = (job.device.unit, job.device.options, job.device.link.framing());
+        let id = job.device.unit;
+        let options = job.device.options;
+        let rest = if job.device.lacks_transactions() { options.timeout } else { Duration::ZERO };
         let response = response(result);
         let is_probe = matches!(purpose, Purpose::Probe);
         match (purpose, &response) {
             (Purpose::Poll, Ok(response)) => job.responded(*response, now, &mut self.output),
             (Purpose::Poll, Err(_)) if matches!(result, Err(Failure::NotSent(_))) => {}
-            (Purpose::Poll, Err(why)) => job.timed_out(why, now.running),
+            (Purpose::Poll, Err(silence)) => job.timed_out(&silence.why, now.running),
             (Purpose::Probe, _) => self.probed = now.running,
+            (Purpose::Factor(write, block), _) => match scaled(&job.device, &write, &block, &response) {
+                // It is the next to be sent, while the factor is fresh.
+                Ok(request) => {
+                    self.writes.push_front(Waiting { content: Some(Content::Request(request)), ..write })
+                }
+                Err(why) => {
+                    self.written = now.running;
+                    self.report(write.outcome.with(Status::Refused, &why));
+                }
+            },
             (Purpose::Write(write), _) => self.wrote(write, result, now.running),
             (Purpose::ReadBack(mut write, block), _) => {
                 if let Ok(Ok(words)) = response {
-                    write.outcome.value = job::decode(&job.device, &block, write.field, words).ok();
+                    write.outcome.value = block.decode(&job.device.fields, write.field, words).ok();
                 }
                 self.written = now.running;
                 self.report(write.outcome);
@@ -224,11 +254,10 @@ impl Bus {
         match response {
             Ok(_) if is_probe => {
                 unit.probe_at = None;
-                unit.free_at =
-                    now.running + if framing == Framing::Rtu { options.timeout } else { Duration::ZERO };
+                unit.free_at = now.running + rest;
             }
             Ok(_) => unit.failures = 0,
-            Err(why) => {
+            Err(silence) => {
                 unit.probes = unit.probes.wrapping_add(is_probe.into());
                 unit.failures = unit.failures.saturating_add(1);
                 unit.free_at = now.running + options.timeout;
@@ -236,7 +265,13 @@ impl Bus {
                     if is_shared { options.timeout * (1 << unit.failures.min(16)) } else { Duration::ZERO };
                 let pause = if unit.failures == 1 { Duration::ZERO } else { backoff.max(options.interval) };
                 unit.probe_at = Some(unit.free_at.max(now.running + pause.min(LONGEST_BACKOFF)));
-                self.lose(id, &why, is_probe.then_some(State::Unreachable), now.running);
+                if is_probe {
+                    self.lose(id, &silence);
+                } else {
+                    for job in self.jobs.iter_mut().filter(|job| job.device.unit == id) {
+                        job.interrupt(&silence, now.running, &mut self.output);
+                    }
+                }
             }
         }
         self.free_at = now.running + options.pause_between_requests;
@@ -245,15 +280,12 @@ impl Bus {
         }
     }
 
-    /// Ends a suspect unit's polls, and its commands too if it is known to be unreachable.
-    fn lose(&mut self, unit: u8, why: &str, state: Option<State>, now: Duration) {
+    /// Reports a unit that has missed a probe, and ends its commands.
+    fn lose(&mut self, unit: u8, silence: &Silence) {
         for job in self.jobs.iter_mut().filter(|job| job.device.unit == unit) {
-            match state {
-                Some(_) => job.unreachable(why, &mut self.output),
-                None => job.interrupt(why, now, &mut self.output),
-            }
+            job.unreachable(silence, &mut self.output);
         }
-        self.end_writes(why, |write| state.is_some() && write.unit == unit);
+        self.end_writes(&silence.why, |write| write.unit == unit);
     }
 
     fn wrote(&mut self, mut write: Waiting, result: &Result<Vec<u16>, Failure>, now: Duration) {
@@ -261,8 +293,7 @@ impl Bus {
         write.outcome = match result {
             Ok(_) => Outcome { status: Status::Written, error: None, ..write.outcome },
             Err(Failure::NotSent(error)) => {
-                return self
-                    .report(write.outcome.with(Status::Refused, &format!("failed to connect: {error}")));
+                return self.report(write.outcome.with(Status::Refused, &describe_unsent(error)));
             }
             Err(Failure::Unconfirmed(error)) => write.outcome.with(Status::Unknown, &describe(error)),
             Err(Failure::Exception(code)) => {
@@ -281,7 +312,7 @@ impl Bus {
         while let Some(write) =
             self.writes.iter().position(&is_selected).and_then(|index| self.writes.remove(index))
         {
-            self.report(if write.request.is_some() {
+            self.report(if write.content.is_some() {
                 write.outcome.with(Status::Refused, why)
             } else {
                 write.outcome
@@ -299,19 +330,20 @@ fn read(block: &Block) -> Option<Request> {
         .ok()
 }
 
-/// The device's own response, with values or an exception code, or why there is none.
-fn response(result: &Result<Vec<u16>, Failure>) -> Result<Result<&[u16], u8>, String> {
-    match result {
-        Ok(words) => Ok(Ok(words)),
-        Err(Failure::Exception(code)) if GATEWAY_EXCEPTIONS.contains(code) => {
-            Err(Error::Exception(*code).to_string())
-        }
-        Err(Failure::Exception(code)) => Ok(Err(*code)),
-        Err(Failure::NotSent(error)) => Err(format!("failed to connect: {error}")),
-        Err(Failure::Unconfirmed(error)) => Err(describe(error)),
+/// The request for a write, given the response with its field's scale factor.
+fn scaled(
+    device: &Device,
+    write: &Waiting,
+    block: &Block,
+    response: &Result<Result<&[u16], u8>, Silence>,
+) -> Result<Request, String> {
+    let (Some(Content::Unscaled(value)), Some(field)) = (&write.content, device.fields.get(write.field))
+    else {
+        return Err("the field has no scale factor".into());
+    };
+    match response {
+        Ok(Ok(words)) => command::encode(device, field, block.codec(field, words)?, value),
+        Ok(Err(code)) => Err(format!("failed to read the scale factor: {}", Error::Exception(*code))),
+        Err(silence) => Err(format!("failed to read the scale factor: {}", silence.why)),
     }
-}
-
-fn describe(error: &std::io::Error) -> String {
-    if error.kind() == ErrorKind::TimedOut { NO_RESPONSE.into() } else { error.to_string() }
 }

@@ -1,7 +1,11 @@
 //! A bus against scripted devices, on a clock that the tests move.
 
+use std::io::ErrorKind;
+
+use sampan_guest::modbus::Quirk;
 use sampan_guest::mqtt::Message;
 use sampan_telegraf::command::{Command, Seen};
+use sampan_telegraf::health::State;
 use serde_json::{Value, json};
 
 use super::*;
@@ -42,6 +46,26 @@ impl Rig {
         Self { bus: Bus::new(map.devices, Duration::ZERO), time: Duration::ZERO, sent: Vec::new() }
     }
 
+    /// One unit, with these fields.
+    fn with_fields(fields: &str) -> Self {
+        let devices = crate::map::tests::devices(&format!(
+            "interval='5s'\nconfiguration_type='request'\n[[inputs.modbus.request]]\nslave_id=1\nfields=[{fields}]"
+        ));
+        Self { bus: Bus::new(devices, Duration::ZERO), time: Duration::ZERO, sent: Vec::new() }
+    }
+
+    /// The first addresses and the counts of the requests of the next poll.
+    fn poll(&mut self, device: impl FnMut(Sent) -> Reply) -> Vec<(u16, u16)> {
+        self.sent.clear();
+        self.bus.output.clear();
+        self.run(5, device);
+        self.sent.iter().map(|sent| (sent.3, sent.4)).collect()
+    }
+
+    fn is_split(&self) -> bool {
+        self.bus.output.iter().any(|output| matches!(output, Output::Reading { is_split: true, .. }))
+    }
+
     fn now(&self) -> Now {
         Now { running: self.time, unix: self.time }
     }
@@ -70,7 +94,7 @@ impl Rig {
 
     fn readings(&self, topic: &str) -> Vec<&Reading> {
         let all = self.bus.output.iter().filter_map(|output| match output {
-            Output::Reading(reading) => Some(reading),
+            Output::Reading { reading, .. } => Some(reading),
             _ => None,
         });
         all.filter(|reading| reading.topic == topic).collect()
@@ -105,9 +129,131 @@ fn a_refused_address_is_isolated_in_the_first_poll_and_recovers() {
     let expected = json!({"f0": 0, "f1": 1, "f2": 2, "f3": 3, "f4": 4, "f6": 6, "f7": 7});
     assert_eq!(json!(rig.readings("m/1")[0].fields), expected);
     assert_eq!(rig.health(0), (State::Partial, vec!["f5 (holding 5)"]));
-    rig.run(3700, addresses);
+    rig.run(5, addresses);
     assert_eq!(rig.health(0), (State::Ok, vec![]));
     assert!(matches!(rig.sent.last(), Some(Sent(_, 1, 3, 0, 8))), "the requests are joined again");
+}
+
+#[test]
+fn a_passing_exception_has_no_effect_beyond_its_poll() {
+    let mut rig = Rig::new("", &[1]);
+    rig.poll(|_| Err(Failure::Exception(4)));
+    assert_eq!(rig.health(0).0, State::Failed);
+    assert_eq!(rig.poll(addresses), [(0, 8)]);
+
+    let mut failure = Some(Err(Failure::Exception(4)));
+    let requests = rig.poll(|sent| failure.take().unwrap_or_else(|| Ok(vec![sent.4; sent.4.into()])));
+    assert_eq!(requests, [(0, 8), (0, 4), (4, 4), (0, 8)]);
+    assert!(rig.readings("m/1")[0].fields.values().all(|value| value == 8), "all are from the last response");
+    assert!(!rig.is_split() && rig.health(0).0 == State::Ok);
+}
+
+#[test]
+fn a_request_that_stays_split_has_few_parts_and_says_so() {
+    let mut rig = Rig::new("", &[1]);
+    let device = |sent| if touches(sent, 5) { Err(Failure::Exception(2)) } else { addresses(sent) };
+    rig.poll(|_| Err(Failure::Exception(4)));
+    rig.poll(device);
+    assert_eq!(rig.poll(device), [(0, 8), (0, 5), (5, 1), (6, 2)]);
+    assert!(rig.is_split());
+
+    rig.poll(|sent| if sent.4 > 4 { Err(Failure::Exception(3)) } else { addresses(sent) });
+    assert!(rig.is_split() && rig.readings("m/1")[0].fields.len() == 8);
+    assert_eq!(rig.health(0), (State::Partial, vec!["holding 0 to 7"]));
+
+    rig.poll(|sent| if touches(sent, 7) { Err(Failure::Exception(2)) } else { addresses(sent) });
+    assert!(!rig.is_split(), "the other fields are from one response");
+}
+
+#[test]
+fn requests_are_joined_after_passing_timeouts_but_rarely_tried_if_they_stay_ignored() {
+    let mut rig = Rig::new("", &[1]);
+    let short_only = |sent: Sent| if sent.4 > 4 { silence() } else { addresses(sent) };
+    rig.run(20, short_only);
+    rig.poll(short_only);
+    assert!(rig.is_split());
+    rig.run(40, addresses);
+    assert_eq!(rig.poll(addresses), [(0, 8)]);
+
+    rig.bus.output.clear();
+    rig.run(3600, short_only);
+    assert!(rig.readings("m/1").len() >= 710, "{}", rig.readings("m/1").len());
+}
+
+#[test]
+fn a_device_that_takes_only_the_maps_exact_request_recovers() {
+    let refusals: [fn() -> Reply; 2] = [|| Err(Failure::Exception(2)), silence];
+    for refusal in refusals {
+        let mut rig = Rig::with_fields(
+            "{address=0, type='INT16', omit=true}, {address=1, name='a', type='INT16'}, {address=2, name='b', type='INT16'}",
+        );
+        rig.run(5, addresses);
+        // Only the polls fail, not the probes between them.
+        rig.run(10, |sent| if sent.0 % 5000 < 1000 { refusal() } else { addresses(sent) });
+        rig.run(200, |sent| if (sent.3, sent.4) == (0, 3) { addresses(sent) } else { refusal() });
+        assert_eq!(rig.health(0), (State::Ok, vec![]));
+    }
+}
+
+#[test]
+fn a_value_and_its_scale_factor_come_from_one_response_however_the_request_is_split() {
+    let mut rig = Rig::with_fields(
+        "{address=0, name='bad', type='INT16'}, {address=1, name='a', type='INT16', scale_factor=3},
+        {address=2, name='b', type='INT16', scale_factor=3}",
+    );
+    let mut registers = [[0, 30_000, 500, 0xffff], [0, 3000, 50, 0]].into_iter().cycle();
+    rig.run(30, |sent @ Sent(.., first, count)| {
+        let words = registers.next().unwrap()[first.into()..(first + count).into()].to_vec();
+        if touches(sent, 0) { Err(Failure::Exception(2)) } else { Ok(words) }
+    });
+    assert_eq!(rig.readings("m/1").len(), 6);
+    assert!(
+        rig.readings("m/1").iter().all(|reading| json!(reading.fields) == json!({"a": 3000.0, "b": 50.0}))
+    );
+}
+
+#[test]
+fn a_write_uses_the_scale_factor_of_that_moment_or_is_refused() {
+    for (factor, value, writes, expected) in [
+        (Some(0xfffe), 50, vec![5000], (Status::Written, Some(json!(50.0)))),
+        (Some(1), 50, vec![5], (Status::Written, Some(json!(50.0)))),
+        (Some(0xfffe), 700, vec![], (Status::Refused, None)),
+        (Some(0), u16::MAX, vec![], (Status::Refused, None)),
+        (Some(0x8000), 50, vec![], (Status::Refused, None)),
+        (None, 50, vec![], (Status::Refused, None)),
+    ] {
+        let mut rig =
+            Rig::with_fields("{address=0, name='f0', type='UINT16', scale_factor=1, writable=true}");
+        rig.run(1, |_| Ok(vec![7, 0]));
+        rig.write(value);
+        let mut stored = 7;
+        rig.run(3, |sent| {
+            if sent.2 == 6 {
+                stored = sent.4;
+            }
+            Ok(vec![stored, factor.ok_or(Failure::Exception(4))?])
+        });
+        assert_eq!((rig.writes(), rig.outcomes()), (writes, vec![expected]));
+    }
+}
+
+#[test]
+fn a_quirk_is_named_with_its_workaround_whether_it_hits_all_requests_or_one() {
+    let quirk = || Err(Failure::Unconfirmed(Quirk::ExtraBytes.into()));
+    for (last, state) in [(7, State::Failed), (0, State::Partial)] {
+        let mut rig = Rig::new("", &[1]);
+        rig.run(120, |sent| if sent.3 <= last { quirk() } else { addresses(sent) });
+        let health = rig.bus.jobs[0].health.as_ref().unwrap();
+        assert_eq!(health.state, state);
+        assert!(health.errors.values().all(|why| why.contains("ignore_extra_bytes")), "{health:?}");
+    }
+}
+
+#[test]
+fn without_transaction_ids_a_unit_rests_after_its_probe_as_with_rtu() {
+    let mut rig = Rig::new("workarounds.ignore_transaction_id = true", &[1]);
+    rig.run(4, addresses);
+    assert_eq!(rig.sent.iter().map(|sent| sent.0).collect::<Vec<_>>(), [0, 1010]);
 }
 
 #[test]
@@ -237,7 +383,7 @@ fn alternating_causes_of_one_outage_are_reported_once_each() {
     let outage = |rig: &mut Rig| {
         let mut output = Vec::new();
         for why in ["refused", "no response"].repeat(5) {
-            rig.bus.jobs[0].unreachable(why, &mut output);
+            rig.bus.jobs[0].unreachable(&Silence { why: why.into(), state: State::Unreachable }, &mut output);
         }
         output.len()
     };

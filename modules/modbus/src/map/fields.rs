@@ -8,11 +8,12 @@ use sampan_guest::modbus::Table;
 use sampan_telegraf::Tags;
 use sampan_telegraf::config::{Result, Section};
 
-use super::Field;
 use super::plan::Optimization;
+use super::{Field, factor};
 use crate::codec::{Codec, Kind, Location, Order, Output};
 
 const MEASUREMENT: &str = "modbus";
+const FACTOR: &str = "scale_factor";
 /// The most registers in a read and in a write request.
 const MAX_READ: u16 = 125;
 const MAX_WRITTEN: u16 = 123;
@@ -59,6 +60,14 @@ pub enum Entry {
     Omitted(Range<usize>),
 }
 
+/// What `FLOAT32` means in the register style.
+#[derive(Clone, Copy)]
+enum Float32 {
+    Ieee,
+    /// The same as `UFIXED`.
+    Fixed,
+}
+
 /// What a `request` or a `metric` sets for its fields.
 struct Parent<'a> {
     unit: u8,
@@ -87,10 +96,13 @@ pub fn read(input: &Section<'_>, location: Location, warnings: &mut Vec<String>)
 }
 
 fn registers(input: &Section<'_>, location: Location, warnings: &mut Vec<String>) -> Result<Vec<Group>> {
-    let (unit, mut groups) = (input.integer("slave_id", u8::MAX)?.unwrap_or(0), Vec::new());
+    let unit = input.integer("slave_id", u8::MAX)?.unwrap_or(0);
+    let float32 = float32(input)?;
+    let mut groups = Vec::new();
     for (key, table) in LISTS {
         let mut entries = Vec::new();
-        for section in input.sections(key)? {
+        let sections = input.sections(key)?;
+        for section in &sections {
             let addresses = section.addresses("address")?.unwrap_or_default();
             let first = *addresses.first().ok_or_else(|| section.missing("address"))?;
             if !addresses
@@ -102,16 +114,17 @@ fn registers(input: &Section<'_>, location: Location, warnings: &mut Vec<String>
             }
             let words = u16::try_from(addresses.len()).unwrap_or(u16::MAX);
             let codec = if table.has_bits() {
-                flag(&section, "data_type")?
+                flag(section, "data_type")?
             } else {
-                register_codec(&section, words, location, warnings)?
+                register_codec(section, words, location, float32, warnings)?
             };
             if codec.kind.length() != words {
                 return Err(section
                     .about("address", &format!("must have {} entries for this type", codec.kind.length())));
             }
             let measurement = section.string("measurement")?.unwrap_or(MEASUREMENT).into();
-            entries.push(Entry::Field(field(&section, table, first, codec)?, measurement, Rc::default()));
+            let field = field(section, (table, first), codec, &sections)?;
+            entries.push(Entry::Field(field, measurement, Rc::default()));
         }
         if !entries.is_empty() {
             groups.push(Group { unit, table, optimization: Optimization::None, entries });
@@ -120,15 +133,38 @@ fn registers(input: &Section<'_>, location: Location, warnings: &mut Vec<String>
     Ok(groups)
 }
 
+/// `FLOAT32` on one or on four registers shows that an input was written for the older versions of Telegraf.
+fn float32(input: &Section<'_>) -> Result<Float32> {
+    for key in ["holding_registers", "input_registers"] {
+        for section in input.sections(key)? {
+            let words = section.addresses("address")?.map_or(0, |addresses| addresses.len());
+            if section.string("data_type")? == Some("FLOAT32") && matches!(words, 1 | 4) {
+                return Ok(Float32::Fixed);
+            }
+        }
+    }
+    Ok(Float32::Ieee)
+}
+
 fn register_codec(
     section: &Section<'_>,
     words: u16,
     location: Location,
+    float32: Float32,
     warnings: &mut Vec<String>,
 ) -> Result<Codec> {
     let name = section.string("data_type")?.ok_or_else(|| section.missing("data_type"))?;
     let order =
         section.choice("byte_order", &REGISTER_ORDERS)?.ok_or_else(|| section.missing("byte_order"))?;
+    let name = match (name, float32) {
+        ("FLOAT32", Float32::Fixed) => {
+            let history = "FLOAT32 is read as UFIXED, as in older versions of Telegraf, because this input has one \
+                           that is not on two registers: write UFIXED or FLOAT32-IEEE";
+            warnings.push(section.about("data_type", history));
+            "UFIXED"
+        }
+        _ => name,
+    };
     let (kind, output) = match name {
         "FIXED" | "UFIXED" if matches!(words, 1 | 2 | 4) => {
             (Kind::Integer { words, signed: name == "FIXED" }, Output::Float)
@@ -154,6 +190,9 @@ fn register_codec(
     }
     if section.string("byte_order")?.map(str::len) != Some(2 * usize::from(words)) {
         return Err(section.about("byte_order", "must have two letters for each address"));
+    }
+    if section.has(FACTOR) {
+        return Ok(Codec { kind, order, scale: scale.unwrap_or(1.0), output: Output::Float });
     }
     Ok(Codec {
         kind,
@@ -232,7 +271,11 @@ impl<'a> Parent<'a> {
             return Ok(Entry::Omitted(addresses));
         }
         let measurement = section.string("measurement")?.unwrap_or(self.measurement).into();
-        Ok(Entry::Field(field(section, table, address, codec)?, measurement, Rc::clone(&self.tags)))
+        Ok(Entry::Field(
+            field(section, (table, address), codec, &self.fields)?,
+            measurement,
+            Rc::clone(&self.tags),
+        ))
     }
 
     fn codec(&self, section: &Section<'_>) -> Result<Codec> {
@@ -251,7 +294,10 @@ impl<'a> Parent<'a> {
             Kind::Float { .. } => {
                 (scale, section.choice("output", &[("FLOAT64", ())])?.and(None).or(Some(Output::Float)))
             }
-            _ => (scale, section.choice("output", &numbers)?.or(scale.map(|_| Output::Float))),
+            _ => {
+                let is_scaled = scale.is_some() || section.has(FACTOR);
+                (scale, section.choice("output", &numbers)?.or(is_scaled.then_some(Output::Float)))
+            }
         };
         Ok(Codec {
             kind,
@@ -294,13 +340,40 @@ fn kind(section: &Section<'_>, key: &str, name: &str, words: u16, location: Loca
     })
 }
 
+/// The address of a field's scale factor, which the map gives as such, or by the name of one of the field's `siblings`.
+fn factor_address(section: &Section<'_>, siblings: &[Section<'_>]) -> Result<Option<u16>> {
+    let Ok(Some(name)) = section.string(FACTOR) else {
+        let address = section.integer(FACTOR, u16::MAX);
+        return address
+            .map_err(|_| section.about(FACTOR, "must be a field's name or an address from 0 to 65535"));
+    };
+    let mut named = siblings.iter().filter(|sibling| sibling.peek("name") == Some(name));
+    let (Some(sibling), None) = (named.next(), named.next()) else {
+        return Err(section.about(FACTOR, &format!("{name:?} must name exactly one field of the same list")));
+    };
+    // The fields of a metric may be in different tables.
+    if sibling.peek("register").unwrap_or("holding") != section.peek("register").unwrap_or("holding") {
+        return Err(section.about(FACTOR, &format!("{name:?} is in another type of register")));
+    }
+    match sibling.addresses("address") {
+        Ok(Some(addresses)) => Ok(addresses.first().copied()),
+        _ => sibling.integer("address", u16::MAX),
+    }
+}
+
 /// Reads the keys that all styles share, and refuses unknown ones.
-fn field(section: &Section<'_>, table: Table, address: u16, codec: Codec) -> Result<Field> {
+fn field(
+    section: &Section<'_>,
+    (table, address): (Table, u16),
+    codec: Codec,
+    siblings: &[Section<'_>],
+) -> Result<Field> {
     let field = Field {
         name: section.string("name")?.ok_or_else(|| section.missing("name"))?.into(),
         table,
         address,
         codec,
+        factor: factor_address(section, siblings)?,
         series: None,
         is_writable: section.flag("writable")?,
         min: section.number("min")?,
@@ -308,6 +381,19 @@ fn field(section: &Section<'_>, table: Table, address: u16, codec: Codec) -> Res
         deadband: section.number("deadband")?.unwrap_or(0.0),
     };
     section.finish()?;
+    if let Some(factor) = field.factor {
+        let own = usize::from(address)..field.end();
+        if !matches!(codec.kind, Kind::Integer { .. }) {
+            return Err(section.about(FACTOR, "needs an integer of 16, 32 or 64 bits"));
+        }
+        if own.contains(&factor.into()) {
+            return Err(section.about(FACTOR, "is one of the field's own registers"));
+        }
+        if factor::span(own, factor).len() > MAX_READ.into() {
+            return Err(section
+                .about(FACTOR, "is too far from the field: one request of 125 registers must read both"));
+        }
+    }
     let refusal = match (table, codec.kind) {
         _ if field.deadband < 0.0 => ("deadband", "must not be negative"),
         _ if field.min.zip(field.max).is_some_and(|(min, max)| min > max) => ("min", "is greater than max"),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sampan_guest::device::serial::Parity;
-use sampan_guest::modbus::{Framing, Table};
+use sampan_guest::modbus::{Echo, Framing, Table, Workarounds};
 use sampan_telegraf::config::{Budget, Defaults, Filter, Result, Section};
 use sampan_telegraf::{Series, Tags};
 
@@ -52,6 +52,7 @@ pub fn read(
     let name = input.string("name")?.ok_or_else(|| input.missing("name"))?;
     let (link, workarounds) = (link(input)?, input.section("workarounds")?);
     let options = options(input, &workarounds, defaults)?;
+    warnings.extend(without_effect(&workarounds, link.framing()));
     let layout = Layout::read(input, &workarounds, defaults)?;
     let locations = [("both", Location::Both), ("lower", Location::Lower), ("upper", Location::Upper)];
     let location = workarounds.choice("string_register_location", &locations)?.unwrap_or(Location::Both);
@@ -149,7 +150,35 @@ fn options(input: &Section<'_>, workarounds: &Section<'_>, defaults: &Defaults) 
         heartbeat: input.flag("on_change")?.then_some(positive("heartbeat", HEARTBEAT)?),
         requires_timestamp: input.flag("require_timestamp")?,
         writes_multiple: workarounds.flag("write_multiple")?,
+        retains: input.flag("retain")?,
+        workarounds: tolerated(workarounds)?,
     })
+}
+
+fn tolerated(section: &Section<'_>) -> Result<Workarounds> {
+    let mut workarounds = Workarounds::default();
+    workarounds.echo = match section.boolean("local_echo")? {
+        None => Echo::Detect,
+        Some(true) => Echo::Present,
+        Some(false) => Echo::Absent,
+    };
+    workarounds.ignores_extra_bytes = section.flag("ignore_extra_bytes")?;
+    workarounds.ignores_length = section.flag("ignore_length_field")?;
+    workarounds.ignores_transaction = section.flag("ignore_transaction_id")?;
+    workarounds.ignores_unit = section.flag("ignore_unit_id")?;
+    Ok(workarounds)
+}
+
+/// Warnings about the workarounds that are for the other framing.
+fn without_effect(workarounds: &Section<'_>, framing: Framing) -> Vec<String> {
+    let (keys, warning) = match framing {
+        Framing::Tcp => (&["local_echo"][..], "has no effect with Modbus TCP"),
+        Framing::Rtu => (
+            &["ignore_length_field", "ignore_transaction_id", "ignore_unit_id"][..],
+            "has no effect with RTU",
+        ),
+    };
+    keys.iter().filter(|key| workarounds.has(key)).map(|key| workarounds.about(key, warning)).collect()
 }
 
 /// The position of a series among the device's, to which it is added if it is new.
@@ -206,7 +235,12 @@ impl<'a> Layout<'a> {
                 ));
             }
             let is_used = series.is_some() || field.is_writable;
-            spans.push((usize::from(field.address)..field.end(), is_used.then_some(device.fields.len())));
+            if field.factor.is_some() && self.max_words > 0 && field.span().len() > self.max_words.into() {
+                return Err(format!(
+                    "the field {field} and its scale factor do not fit into max_word_registers_per_request"
+                ));
+            }
+            spans.push((field.span(), is_used.then_some(device.fields.len())));
             device.fields.extend(is_used.then_some(Field { series, ..field }));
         }
         let limit = usize::from(if group.table.has_bits() { self.max_bits } else { self.max_words });

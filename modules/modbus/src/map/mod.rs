@@ -1,5 +1,6 @@
 //! The register map: Telegraf's configuration, checked and turned into devices with their requests. Pure.
 
+pub mod factor;
 mod fields;
 mod file;
 mod input;
@@ -7,10 +8,11 @@ mod plan;
 #[cfg(test)]
 pub mod tests;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use sampan_guest::device::serial::Parity;
-use sampan_guest::modbus::{Framing, Table};
+use sampan_guest::modbus::{Framing, Table, Workarounds};
 use sampan_telegraf::Series;
 
 pub use self::file::parse;
@@ -58,6 +60,8 @@ pub struct Options {
     pub heartbeat: Option<Duration>,
     pub requires_timestamp: bool,
     pub writes_multiple: bool,
+    pub retains: bool,
+    pub workarounds: Workarounds,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -66,6 +70,8 @@ pub struct Field {
     pub table: Table,
     pub address: u16,
     pub codec: Codec,
+    /// The address of its scale factor.
+    pub factor: Option<u16>,
     /// An index into the device's series; `None` if a filter keeps the field out of the readings.
     pub series: Option<usize>,
     pub is_writable: bool,
@@ -91,7 +97,23 @@ impl Link {
     }
 }
 
+impl Device {
+    /// Whether a late response could pass for that of a later request.
+    pub fn lacks_transactions(&self) -> bool {
+        self.link.framing() == Framing::Rtu || self.options.workarounds.ignores_transaction
+    }
+}
+
 impl Field {
+    /// The addresses that a request for it must read.
+    pub fn span(&self) -> Range<usize> {
+        let own = usize::from(self.address)..self.end();
+        match self.factor {
+            Some(address) => factor::span(own, address),
+            None => own,
+        }
+    }
+
     /// The address after its last one.
     pub fn end(&self) -> usize {
         usize::from(self.address) + usize::from(self.codec.kind.length())

@@ -1,10 +1,14 @@
-//! Groups fields into read requests.
+//! Groups fields into read requests, and finds them in the responses.
 
 use std::ops::Range;
 
 use sampan_guest::modbus::Table;
+use serde_json::Value;
 
-use super::Field;
+use super::{Field, factor, table_name};
+use crate::codec::Codec;
+
+const TOO_SHORT: &str = "the response is too short";
 
 /// A read request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,8 +36,43 @@ impl Block {
     /// The request for exactly these fields, which have one table.
     pub fn covering(indices: &[usize], fields: &[Field]) -> Option<Self> {
         let own = || indices.iter().filter_map(|index| fields.get(*index));
-        let addresses = own().map(|field| usize::from(field.address)).min()?..own().map(Field::end).max()?;
+        let addresses =
+            own().map(|field| field.span().start).min()?..own().map(|field| field.span().end).max()?;
         Some(Self { table: own().next()?.table, addresses, fields: indices.to_vec() })
+    }
+
+    /// The requests for the first and the second half of its fields; one request for a single field.
+    pub fn halves(&self, fields: &[Field]) -> Vec<Self> {
+        let halves = self.fields.chunks(self.fields.len().div_ceil(2).max(1));
+        halves.filter_map(|half| Self::covering(half, fields)).collect()
+    }
+
+    /// The value of one of its fields in its response.
+    pub fn decode(&self, fields: &[Field], index: usize, words: &[u16]) -> Result<Value, String> {
+        let field = fields.get(index).ok_or(TOO_SHORT)?;
+        let own = self.words(field.address, field.codec.kind.length(), words).ok_or(TOO_SHORT)?;
+        if field.factor.is_some() && factor::is_not_implemented(field.codec, own) {
+            return Err("the device marks the value as not implemented".into());
+        }
+        self.codec(field, words)?.decode(own)
+    }
+
+    /// The codec of one of its fields, with the scale factor in its response.
+    pub fn codec(&self, field: &Field, words: &[u16]) -> Result<Codec, String> {
+        let Some(address) = field.factor else { return Ok(field.codec) };
+        let register = self.words(address, 1, words).and_then(<[u16]>::first).ok_or(TOO_SHORT)?;
+        factor::apply(field.codec, *register)
+    }
+
+    fn words<'a>(&self, address: u16, count: u16, words: &'a [u16]) -> Option<&'a [u16]> {
+        let offset = usize::from(address).checked_sub(self.addresses.start)?;
+        words.get(offset..offset + usize::from(count))
+    }
+}
+
+impl std::fmt::Display for Block {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {} to {}", table_name(self.table), self.addresses.start, self.addresses.end - 1)
     }
 }
 

@@ -112,6 +112,62 @@ fn the_metric_style_joins_requests_across_measurements() {
     assert_eq!((device.series.len(), device.blocks.len(), &device.blocks[0].addresses), (2, 1, &(0..31)));
 }
 
+/// The values of a device's first request, or their errors.
+fn decoded(device: &Device, words: &[u16]) -> Vec<Result<String, String>> {
+    let value = |index| device.blocks[0].decode(&device.fields, index, words).map(|value| value.to_string());
+    (0..device.fields.len()).map(value).collect()
+}
+
+#[test]
+fn float32_is_a_fixed_point_number_throughout_an_input_that_has_it_on_one_register() {
+    let energy = "{name='energy', byte_order='ABCD', data_type='FLOAT32', scale=0.001, address=[0,1]}";
+    let voltage = "{name='voltage', byte_order='AB', data_type='FLOAT32', scale=0.1, address=[2]}";
+    let old = devices(&format!("holding_registers = [{energy}, {voltage}]")).remove(0);
+    assert_eq!(decoded(&old, &[1, 0, 40_000]), [Ok("65.536".into()), Ok("4000.0".into())]);
+    let new = devices(&format!("holding_registers = [{energy}]")).remove(0);
+    assert_eq!(decoded(&new, &[0x447a, 0]), [Ok("1.0".into())]);
+}
+
+#[test]
+fn scale_factors_apply_and_what_is_not_implemented_is_no_value() {
+    let fields = "{address=0, name='w', type='INT16', scale_factor='w_sf'}, {address=1, name='w_sf', type='INT16', omit=true},
+        {address=2, name='kwh', type='UINT32', scale=0.001, scale_factor=6}";
+    let device = request("", fields).unwrap().devices.remove(0);
+    assert_eq!((device.blocks.len(), &device.blocks[0].addresses), (1, &(0..7)));
+    let minus = |number: u16| number.wrapping_neg();
+    for (words, expected) in [
+        ([2306, minus(1), 0, 1234, 0, 0, minus(1)], ["230.6", "0.1234"]),
+        ([minus(3), 3, 1, 0, 0, 0, 1], ["-3000.0", "655.36"]),
+        ([0x8000, 0, 0xffff, 0xffff, 0, 0, 0], ["the value as not implemented"; 2]),
+        ([1, 0x8000, 0, 1, 0, 0, 11], ["scale factor as not implemented", "not between -10 and 10"]),
+    ] {
+        for (result, expected) in decoded(&device, &words).into_iter().zip(expected) {
+            assert!(
+                result.as_ref().map_or_else(|why| why.contains(expected), |value| value == expected),
+                "{result:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn no_limit_of_a_request_parts_a_value_from_its_scale_factor() {
+    let fields = "{address=0, name='a', type='INT16'}, {address=1, name='b', type='INT16', scale_factor=3},
+        {address=2, name='c', type='INT16', scale_factor=3}";
+    for (workaround, expected) in [
+        ("max_word_registers_per_request = 3", "0..1 1..4"),
+        ("one_request_per_field = true", "0..1 1..4 2..4"),
+    ] {
+        let map = request(&format!("[inputs.modbus.workarounds]\n{workaround}"), fields).unwrap();
+        let ranges: Vec<_> =
+            map.devices[0].blocks.iter().map(|block| format!("{:?}", block.addresses)).collect();
+        assert_eq!(ranges.join(" "), expected);
+    }
+    let error =
+        request("[inputs.modbus.workarounds]\nmax_word_registers_per_request = 2", fields).unwrap_err();
+    assert!(error.contains("b (holding 1) and its scale factor do not fit"), "{error}");
+}
+
 #[test]
 fn what_cannot_be_honoured_is_refused_by_name_and_line() {
     let serial = HEAD.replace("tcp://meter:502", "/dev/ttyS0");
@@ -131,6 +187,13 @@ fn what_cannot_be_honoured_is_refused_by_name_and_line() {
         (load(&format!("a = {}", "[".repeat(10_000))), "a.conf: tables and lists are nested"),
         (load(&format!("{}a = 1", "a.".repeat(70))), "nested"),
         (load(&format!("a = ${{NONE:-{}}}", "[".repeat(70))), "nested"),
+        (
+            request("", "{address=0, name='a', type='INT16', scale_factor='b'}"),
+            "a.conf:6: scale_factor \"b\" must name",
+        ),
+        (request("", "{address=0, name='a', type='INT16', scale_factor=125}"), "too far"),
+        (request("", "{address=0, name='a', type='INT32', scale_factor=1}"), "own registers"),
+        (request("", "{address=0, name='a', type='FLOAT32', scale_factor=2}"), "needs an integer"),
         (load(""), "no [[inputs.modbus]]"),
         (request("", "{address=65535, name='a', type='INT32'}"), "a.conf:6: address leaves no room"),
         (request("", "{address=0, name='a', type='INT24'}"), "\"INT24\" is not a known type"),

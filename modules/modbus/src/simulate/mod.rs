@@ -3,12 +3,13 @@
 mod model;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
 use std::time::Instant;
 
 use sampan_guest::net::Streams;
 use sampan_guest::problems::Reporter;
 use sampan_guest::{readiness, shutdown};
-use sampan_telegraf::{CHECK_INTERVAL, Source};
+use sampan_telegraf::{CHECK_INTERVAL, Source, settings};
 use wasip2::clocks::monotonic_clock::subscribe_duration;
 use wasip2::io::poll::poll;
 use wasip2::sockets::instance_network::instance_network;
@@ -18,7 +19,7 @@ use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
 use self::model::Model;
 use crate::IMAGE;
-use crate::map::{self, Map};
+use crate::map;
 
 /// A further client replaces the oldest one.
 const MAX_CLIENTS: usize = 16;
@@ -36,10 +37,15 @@ struct Client {
 }
 
 pub fn run() -> Result<(), String> {
-    let mut source = Source::from_environment(IMAGE, None, map::parse)?;
+    let data = settings::mounted_data_directory(IMAGE);
+    let mut source =
+        Source::from_environment(IMAGE, data.as_deref().map(Path::new), |files, variables, budget| {
+            model::models(map::parse(files, variables, budget)?.devices)
+        })?;
     let mut ports = BTreeMap::new();
     let mut reporter = Reporter::default();
     load(source.first()?, &mut ports)?;
+    reporter.set(source.problem());
     readiness::set(true);
     let (started, mut checked) = (Instant::now(), Instant::now());
     while !shutdown::requested() {
@@ -47,7 +53,7 @@ pub fn run() -> Result<(), String> {
         ports.values_mut().for_each(|port| port.serve(started.elapsed().as_secs_f64()));
         if checked.elapsed() >= CHECK_INTERVAL {
             checked = Instant::now();
-            if let Some(Err(error)) = source.edited().map(|map| load(map, &mut ports)) {
+            if let Some(Err(error)) = source.edited().map(|models| load(models, &mut ports)) {
                 source.reject(error);
             }
             reporter.set(source.problem());
@@ -56,8 +62,7 @@ pub fn run() -> Result<(), String> {
     Ok(())
 }
 
-fn load(map: Map, ports: &mut BTreeMap<u16, Port>) -> Result<(), String> {
-    let models = model::models(map.devices)?;
+fn load(models: BTreeMap<u16, Model>, ports: &mut BTreeMap<u16, Port>) -> Result<(), String> {
     let mut listeners = BTreeMap::new();
     for &port in models.keys().filter(|port| !ports.contains_key(port)) {
         listeners.insert(

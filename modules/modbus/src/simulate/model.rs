@@ -7,9 +7,11 @@ use sampan_guest::modbus::{Framing, Server, Table};
 use serde_json::Value;
 
 use crate::codec::{Codec, Kind};
-use crate::map::{Device, Field, Link};
+use crate::map::{Device, Field, Link, factor};
 
 const DEFAULT_PORT: u16 = 502;
+/// The smallest simulated scale factor.
+const FINEST_EXPONENT: i16 = -2;
 /// The ranges of fields whose names contain these words. The first match counts.
 const RANGES: [(&str, f64, f64); 8] = [
     ("factor", 0.9, 1.0),
@@ -68,7 +70,17 @@ impl Model {
                 Table::InputRegisters => grow(&mut server.input_registers, block.addresses.end),
             }
         }
+        let factors = factors(&device.fields);
+        for field in &device.fields {
+            if let Some((address, register)) = field.factor.zip(factors.get(&(field.table, field.factor))) {
+                store(server, field.table, address, &[*register], u16::MAX);
+            }
+        }
         for field in device.fields {
+            // A scale factor that is also published keeps its value.
+            if factors.contains_key(&(field.table, Some(field.address))) {
+                continue;
+            }
             set(server, &field, 0.0);
             self.fields.push((device.unit, field));
         }
@@ -104,12 +116,46 @@ impl Model {
     }
 }
 
+/// The registers of the scale factors, by their tables and addresses. Each is the smallest with which its fields fit.
+fn factors(fields: &[Field]) -> BTreeMap<(Table, Option<u16>), u16> {
+    let mut factors = BTreeMap::new();
+    for field in fields.iter().filter(|field| field.factor.is_some()) {
+        let key = (field.table, field.factor);
+        let register =
+            |exponent: i16| if field.codec.order.swaps_bytes { exponent.swap_bytes() } else { exponent };
+        let mut registers =
+            (FINEST_EXPONENT..=*factor::EXPONENTS.end()).map(|exponent| register(exponent).cast_unsigned());
+        let sharing = || fields.iter().filter(|other| (other.table, other.factor) == key);
+        let fitting =
+            || registers.find(|register| sharing().all(|field| fits(field, *register))).unwrap_or(0);
+        factors.entry(key).or_insert_with(fitting);
+    }
+    factors
+}
+
+/// Whether a field can hold its largest value with this scale factor.
+fn fits(field: &Field, register: u16) -> bool {
+    let (low, high) = limits(field);
+    let largest = field.codec.kind.range().map_or(0.0, |(_, max)| max as f64);
+    factor::apply(field.codec, register)
+        .is_ok_and(|codec| low.abs().max(high.abs()) / codec.scale.abs() < largest)
+}
+
 fn set(server: &mut Server, field: &Field, seconds: f64) {
-    let Codec { kind, scale, .. } = field.codec;
+    let table = if field.table == Table::InputRegisters {
+        &server.input_registers
+    } else {
+        &server.holding_registers
+    };
+    let register = field.factor.and_then(|address| table.get(usize::from(address)));
+    let scaled = register.map_or(Ok(field.codec), |register| factor::apply(field.codec, *register));
+    let Ok(Codec { kind, scale, .. }) = scaled else { return };
     // Integers are rounded and clamped here, before their scale.
     let value: Value = match (kind, kind.range()) {
         (Kind::Text { words, .. }, _) => "SIMULATED".chars().take(words.into()).collect::<String>().into(),
         (_, Some((min, max))) => {
+            // With a scale factor, the highest number may mean "not implemented".
+            let max = max - i128::from(field.factor.is_some());
             (((number(field, seconds) / scale).round() as i128).clamp(min, max) as i64).into()
         }
         (_, None) => (number(field, seconds) / scale).into(),
@@ -122,14 +168,18 @@ fn set(server: &mut Server, field: &Field, seconds: f64) {
         }
         _ => Vec::new(),
     };
-    let mask = mask.first().copied().unwrap_or(u16::MAX);
-    let start = usize::from(field.address);
+    store(server, field.table, field.address, &words, mask.first().copied().unwrap_or(u16::MAX));
+}
+
+/// Replaces the bits of `mask` from an address on.
+fn store(server: &mut Server, table: Table, address: u16, words: &[u16], mask: u16) {
+    let start = usize::from(address);
     let set_bit =
-        |bits: &mut [bool]| bits.iter_mut().skip(start).zip(&words).for_each(|(bit, new)| *bit = *new != 0);
+        |bits: &mut [bool]| bits.iter_mut().skip(start).zip(words).for_each(|(bit, new)| *bit = *new != 0);
     let set_words = |table: &mut [u16]| {
-        table.iter_mut().skip(start).zip(&words).for_each(|(word, new)| *word = *word & !mask | new)
+        table.iter_mut().skip(start).zip(words).for_each(|(word, new)| *word = *word & !mask | new)
     };
-    match field.table {
+    match table {
         Table::Coils => set_bit(&mut server.coils),
         Table::DiscreteInputs => set_bit(&mut server.discrete_inputs),
         Table::HoldingRegisters => set_words(&mut server.holding_registers),
@@ -144,13 +194,7 @@ fn number(field: &Field, seconds: f64) -> f64 {
     if !is_bit && field.max.is_none() && COUNTERS.iter().any(|word| name.contains(word)) {
         return field.min.unwrap_or(100.0) + seconds * 0.05;
     }
-    let named = RANGES.iter().find(|(word, ..)| name.contains(word)).map(|(_, low, high)| (*low, *high));
-    let (low, high) = if is_bit { (0.0, 1.0) } else { named.unwrap_or((0.0, 100.0)) };
-    let (low, high) = match (field.min, field.max) {
-        (Some(min), None) if min >= high => (min, min + high - low),
-        (None, Some(max)) if max <= low => (max - (high - low), max),
-        (min, max) => (min.unwrap_or(low), max.unwrap_or(high)),
-    };
+    let (low, high) = limits(field);
     if field.is_writable {
         return if is_bit { low } else { f64::midpoint(low, high) };
     }
@@ -158,10 +202,41 @@ fn number(field: &Field, seconds: f64) -> f64 {
     low + (high - low) * (0.5 + 0.4 * phase.sin() + 0.1 * (phase * 7.3).sin())
 }
 
+/// The range in which a field swings.
+fn limits(field: &Field) -> (f64, f64) {
+    let name = field.name.to_ascii_lowercase();
+    let is_bit = matches!(field.codec.kind, Kind::Flag | Kind::Bit(_));
+    let named = RANGES.iter().find(|(word, ..)| name.contains(word)).map(|(_, low, high)| (*low, *high));
+    let (low, high) = if is_bit { (0.0, 1.0) } else { named.unwrap_or((0.0, 100.0)) };
+    match (field.min, field.max) {
+        (Some(min), None) if min >= high => (min, min + high - low),
+        (None, Some(max)) if max <= low => (max - (high - low), max),
+        (min, max) => (min.unwrap_or(low), max.unwrap_or(high)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::map::tests::devices;
+
+    #[test]
+    fn a_scale_factor_fits_its_fields_and_stays() {
+        let map = r#"holding_registers = [
+            { name = "power", byte_order = "AB", data_type = "INT16", address = [0], scale_factor = "sf" },
+            { name = "sf", byte_order = "AB", data_type = "INT16", scale = 1, address = [1] },
+            { name = "big", byte_order = "AB", data_type = "INT16", address = [2], scale_factor = 3, min = 5e5, max = 6e5 }]"#;
+        let device = devices(map).remove(0);
+        let mut model = models(vec![device.clone()]).unwrap().remove(&502).unwrap();
+        for seconds in [0.0, 20.0] {
+            let response = model.answer(&mut vec![0, 1, 0, 0, 0, 6, 1, 3, 0, 0, 0, 4], seconds).unwrap();
+            let words: Vec<_> = response[9..].as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
+            let value =
+                |index| device.blocks[0].decode(&device.fields, index, &words).unwrap().as_f64().unwrap();
+            assert_eq!((value(1), words[3]), (-1.0, 2));
+            assert!((900.0..=2700.0).contains(&value(0)) && (5e5..=6e5).contains(&value(2)), "{words:?}");
+        }
+    }
 
     #[test]
     fn values_are_plausible_and_change_and_written_ones_stay() {

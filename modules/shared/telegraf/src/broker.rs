@@ -49,6 +49,7 @@ pub struct Broker {
     stored_statuses: BTreeMap<String, String>,
     map_error: Option<String>,
     has_connected: bool,
+    has_reconnected: bool,
     lost: u64,
     lost_at: Option<Instant>,
     /// Whether the outbox has refused the last messages.
@@ -125,7 +126,7 @@ impl Broker {
             timestamp_unit: settings.timestamp_unit,
             started: Instant::now(),
             devices: Devices::default(),
-            retained_topics: RetainedTopics::open(&settings.data),
+            retained_topics: RetainedTopics::open(&settings.data, &settings.prefix),
             messages: Vec::new(),
             publisher,
             commands: None,
@@ -135,6 +136,7 @@ impl Broker {
             stored_statuses: BTreeMap::new(),
             map_error: None,
             has_connected: false,
+            has_reconnected: false,
             lost: 0,
             lost_at: None,
             is_full: false,
@@ -153,6 +155,11 @@ impl Broker {
         self.publisher.is_connected && subscribed >= self.filters.len() && !self.is_full
     }
 
+    /// Whether the connection was made again since the last call. The broker may then have lost the retained readings.
+    pub fn take_reconnection(&mut self) -> bool {
+        std::mem::take(&mut self.has_reconnected)
+    }
+
     /// Whether messages are on their way to the broker.
     pub fn is_sending(&self) -> bool {
         self.publisher.is_connected && self.publisher.client.backlog() > 0
@@ -169,7 +176,11 @@ impl Broker {
             let own = commands.client.problems(names).into_iter();
             problems.extend(own.filter(|problem| problem.cause == Cause::Other || !has_outage));
         }
-        if !self.is_full && self.lost_at.is_some_and(|time| time.elapsed() < LOSS_SHOWN) {
+        for problem in problems.iter_mut().filter(|problem| problem.reason == "MessagesRejected") {
+            problem.message.push_str(", and restart the pod to send them again");
+        }
+        let is_full = problems.iter().any(|problem| problem.reason == "StorageFull");
+        if !is_full && self.lost_at.is_some_and(|time| time.elapsed() < LOSS_SHOWN) {
             let message =
                 format!("readings were lost while the outbox was full; raise {size}, or enlarge the volume");
             problems.push(Problem::new("MessagesDropped", Cause::Other, message));
@@ -193,7 +204,6 @@ impl Broker {
         retained.extend(devices.iter().map(|device| self.topic(device, "status")));
         // A message that would clear a topic of this map may still wait for room in the outbox.
         self.statuses.retain(|topic, payload| !payload.is_empty() || !retained.contains(topic));
-        retained.insert(self.status_topic.clone());
         for topic in self.retained_topics.replace(retained) {
             self.statuses.insert(topic, String::new());
         }
@@ -292,6 +302,11 @@ impl Broker {
         self.devices.set_health(device, health, now.running);
     }
 
+    /// Forgets the health of a device that a new map has changed, so that it is a problem if it now stays silent.
+    pub fn reset_health(&mut self, device: &str) {
+        self.devices.reset(device, self.started.elapsed());
+    }
+
     /// Sets the error of the mounted files, for the poller's own status.
     pub fn set_map_error(&mut self, error: Option<&str>) {
         let error = error.map(str::to_owned);
@@ -354,6 +369,7 @@ impl Broker {
         if is_new {
             // The broker may have published the will, or lost its retained messages.
             if std::mem::replace(&mut self.has_connected, true) {
+                self.has_reconnected = true;
                 self.stored_statuses.append(&mut self.statuses);
                 self.statuses = std::mem::take(&mut self.stored_statuses);
             }

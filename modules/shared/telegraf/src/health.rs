@@ -94,6 +94,11 @@ impl Devices {
         }
     }
 
+    /// Treats a device as new.
+    pub fn reset(&mut self, topic: &str, now: Duration) {
+        self.0.insert(topic.to_owned(), Entry { health: None, since: now });
+    }
+
     pub fn health(&self, topic: &str) -> Option<&Health> {
         self.0.get(topic)?.health.as_ref()
     }

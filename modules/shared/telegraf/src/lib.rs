@@ -6,6 +6,7 @@ pub mod command;
 pub mod config;
 pub mod health;
 mod image;
+mod latest;
 mod reading;
 mod retained;
 pub mod settings;
@@ -13,5 +14,6 @@ mod source;
 
 pub use self::broker::Broker;
 pub use self::image::Image;
+pub use self::latest::RetainedSeries;
 pub use self::reading::{Now, Reading, Series, Tags, topic_level};
 pub use self::source::{CHECK_INTERVAL, Source};

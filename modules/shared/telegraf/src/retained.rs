@@ -16,15 +16,18 @@ pub(crate) struct RetainedTopics {
 }
 
 impl RetainedTopics {
-    pub fn open(data: &Path) -> Self {
+    /// Reads the list. Topics that do not begin with `prefix` are forgotten: the broker may no longer let the poller publish
+    /// there, and another poller may have taken them over.
+    pub fn open(data: &Path, prefix: &str) -> Self {
         let path = data.join("retained.json");
-        let current = read(&path).unwrap_or_else(|error| {
+        let mut current = read(&path).unwrap_or_else(|error| {
             log::warn!(
                 "failed to read {}, so the retained messages of devices that were removed before this start stay: {error}",
                 path.display()
             );
             BTreeSet::new()
         });
+        current.retain(|topic| topic.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/')));
         Self { path, current, obsolete: BTreeSet::new(), is_saved: true }
     }
 

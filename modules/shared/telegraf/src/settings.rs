@@ -111,14 +111,18 @@ fn bytes(text: &str) -> Option<u64> {
 
 /// Creates the data directory, and tells the node that it has `what`, such as `the readings that wait for the broker`.
 pub fn data_directory(image: Image, what: &str) -> Result<PathBuf, String> {
-    let volume = || Path::new(VOLUME).is_dir().then(|| VOLUME.into());
-    let path = variable(&image.variable("DATA_DIR")).or_else(volume).unwrap_or_else(|| {
+    let path = mounted_data_directory(image).unwrap_or_else(|| {
         log::warn!("no volume is mounted at {VOLUME}: {what} are lost with the container");
         "/tmp".into()
     });
     fs::create_dir_all(&path).map_err(|error| format!("failed to create {path}: {error}"))?;
     keeps_data(Path::new(&path), what);
     Ok(path.into())
+}
+
+/// The data directory, unless it would be the temporary one.
+pub fn mounted_data_directory(image: Image) -> Option<String> {
+    variable(&image.variable("DATA_DIR")).or_else(|| Path::new(VOLUME).is_dir().then(|| VOLUME.into()))
 }
 
 /// The options that the variables `SAMPAN_MQTT_*` give. The outbox and the default client ID are in `data`.

@@ -55,6 +55,11 @@ impl<'a> Section<'a> {
         self.value(key).is_some()
     }
 
+    /// The string of a key, which does not count as read.
+    pub fn peek(&self, key: &str) -> Option<&'a str> {
+        self.table.get(key)?.get_ref().as_str()
+    }
+
     fn value(&self, key: &'a str) -> Option<&'a Spanned<DeValue<'a>>> {
         self.read.borrow_mut().push(key);
         self.table.get(key)
