@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+import modbus_devices
 from harness import Cluster, attempt, free_port, run, until
 from paho.mqtt import client as mqtt  # type: ignore[import-untyped]
 from pymodbus import FramerType  # type: ignore[import-not-found]
@@ -65,6 +66,11 @@ class Lab(Cluster):
         self.closed.bind(("127.0.0.1", 0))
         self.ports["closed"] = self.closed.getsockname()[1]
         self.meters = {name: Meter() for name in ("tcp", "faulty", "rtu", "serial")}
+        self.inverter = modbus_devices.Inverter()
+        self.ports["inverter"] = modbus_devices.serve(12, self.inverter.respond)
+        self.ports["extra"] = modbus_devices.serve(12, modbus_devices.extra_byte)
+        self.ports["converter"] = modbus_devices.serve(12, modbus_devices.fixed_transaction)
+        self.ports["echo"] = modbus_devices.serve(8, modbus_devices.echoing_line)
         self.messages: list[tuple[str, Any]] = []
         self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, "observer", clean_session=False)
 
@@ -119,6 +125,41 @@ class Lab(Cluster):
 
     def expect(self, topic: str, matches: Callable[[Any], bool] = bool, since: int = 0) -> Any:
         return until(f"a message on {topic}", lambda: next(filter(matches, self.received(topic, since)), None))
+
+    def retained(self) -> set[str]:
+        """The topics whose messages a new subscriber gets at once, without their first level."""
+        topics: set[str] = set()
+        done = threading.Event()
+
+        def receive(_client: Any, _data: Any, message: Any) -> None:
+            if message.topic == "end":
+                done.set()
+            elif message.retain:
+                topics.add(message.topic.removeprefix("modbus/"))
+
+        client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
+        client.on_message = receive
+        client.on_connect = lambda *_: client.subscribe([("modbus/#", 0), ("end", 0)])
+        client.on_subscribe = lambda *_: client.publish("end")
+        client.connect("127.0.0.1", self.ports["broker"])
+        client.loop_start()
+        until("the retained messages", done.is_set)
+        client.disconnect()
+        client.loop_stop()
+        return topics
+
+    def problem(self) -> str:
+        """The reason and the message of the poller's problems, if it has any."""
+        conditions = json.loads(self.k("get", "pod", "poller", "-o", "json"))["status"].get("conditions", [])
+        found = [one for one in conditions if (one["type"], one["status"]) == ("sampan.dev/Problem", "True")]
+        return "".join(f"{one['reason']}: {one['message']}" for one in found)
+
+    def expect_problem(self, *parts: str) -> None:
+        def is_reported() -> bool:
+            problem = self.problem()
+            return all(part in problem for part in parts)
+
+        until(f"a problem with {parts}", is_reported, pause=0.5)
 
     def command(self, device: str, field: str, payload: Any) -> Any:
         """Publishes a command, and returns the next result."""

@@ -75,6 +75,28 @@ def register_map(lab: Lab, name: str = "faulty") -> str:
     return "\n".join(sections)
 
 
+def odd_devices(lab: Lab, workarounds: str = "") -> str:
+    """The inputs for modbus_devices.py."""
+
+    def device(name: str, keys: str, fields: str) -> str:
+        head = f'[[inputs.modbus]]\nname = "{name}"\ncontroller = "tcp://127.0.0.1:{lab.ports[name]}"\n{keys}\n'
+        return f'{head}configuration_type = "request"\n[[inputs.modbus.request]]\nslave_id = 1\nfields = [{fields}]\n'
+
+    limit = '{ address = 10, name = "limit", type = "UINT16", writable = true }'
+    inverter = """
+      { address = 0, name = "raw", type = "INT16" }, { address = 1, name = "exponent", type = "INT16" },
+      { address = 0, name = "power", type = "INT16", scale_factor = "exponent" },
+      { address = 2, name = "limit", type = "UINT16", scale_factor = 3, writable = true, measurement = "controls" },
+    """
+    sections = [
+        device("echo", 'transmission_mode = "RTUoverTCP"', limit),
+        device("extra", workarounds, limit),
+        device("converter", workarounds, limit),
+        device("inverter", 'retain = true\ntimeout = "60s"', inverter),
+    ]
+    return "\n".join(sections)
+
+
 def padded_map(lab: Lab) -> str:
     """A map whose readings fill the volume quickly."""
     padding = "".join(f'tag{number} = "{"x" * 250}"\n' for number in range(100))
@@ -165,6 +187,7 @@ def dead_devices_and_bad_fields_are_named_and_lose_nothing_else(lab: Lab) -> Non
     lab.expect("faulty/1/status", lambda status: (status["state"], status["errors"]) == ("partial", errors))
     log = lab.k("logs", "poller")
     assert all(text in log for text in ("serial/2 is unreachable", "missing (holding 41)", "inputs.cpu")), log
+    lab.expect_problem("absent/1", "check the device, and its controller", "missing (holding 41)")
 
 
 def commands_are_checked_and_written_once(lab: Lab) -> None:
@@ -220,12 +243,58 @@ def an_outage_of_the_broker_loses_no_reading_and_repeats_no_command(lab: Lab) ->
     lab.stop("mosquitto")
     wait_ready(lab, False)
     last = count_on(lab, 3)
+    lab.expect_problem("cannot be reached", "SAMPAN_MQTT_BROKER")
     lab.start_broker()
     until("the stored readings", lambda: counted(lab)[-1] >= last)
     numbers = counted(lab)
     assert numbers == list(range(1, len(numbers) + 1)), numbers
     lab.expect("tcp/1/result", lambda result: "retained" in result.get("error", ""), since)
     assert lab.meters["tcp"].writes == [(1, [1])], lab.meters["tcp"].writes
+    wait_ready(lab, True)
+
+
+def an_echo_confirms_no_write(lab: Lab) -> None:
+    apply(lab, "ConfigMap", "poller", data={"telegraf.conf": register_map(lab) + odd_devices(lab)})
+    assert lab.expect("echo/1/readings")["fields"] == {"limit": 16}
+    result = lab.command("echo/1", "limit", 32)
+    assert result["status"] == "failed", result
+
+
+def quirks_are_named_and_their_workarounds_work(lab: Lab) -> None:
+    keys = {"extra": "workarounds.ignore_extra_bytes", "converter": "workarounds.ignore_transaction_id"}
+    for name, key in keys.items():
+        status = lab.expect(f"{name}/1/status")
+        assert status["state"] == "failed" and key in str(status["errors"]), status
+        assert key in lab.k("logs", "poller")
+    workarounds = "\n".join(f"{key} = true" for key in keys.values())
+    apply(lab, "ConfigMap", "poller", data={"telegraf.conf": register_map(lab) + odd_devices(lab, workarounds)})
+    for name in keys:
+        assert lab.expect(f"{name}/1/readings")["fields"] == {"limit": 16}
+
+
+def a_value_stays_with_its_scale_factor_through_a_passing_exception(lab: Lab) -> None:
+    lab.inverter.is_waking = True
+    lab.expect("inverter/1/status", lambda status: status["state"] == "failed")
+    since = len(lab.messages)
+    lab.inverter.is_waking = False
+    until("further polls", lambda: len(lab.received("inverter/1/latest/modbus", since)) >= 8)
+    for reading in lab.received("inverter/1/latest/modbus", since)[1:]:
+        fields = reading["fields"]
+        assert "split" not in reading and round(fields["raw"] * 10 ** fields["exponent"]) == fields["power"] == 3000, reading
+    result = lab.command("inverter/1", "limit", 62.5)
+    assert (result["status"], result["value"], lab.inverter.limit) == ("written", 62.5, 6250), result
+
+
+def what_a_device_has_retained_goes_with_it_also_while_the_poller_is_down(lab: Lab) -> None:
+    def inverter_topics() -> set[str]:
+        return {topic.removeprefix("inverter/1/") for topic in lab.retained() if topic.startswith("inverter/")}
+
+    assert inverter_topics() == {"status", "readings", "latest/modbus", "latest/controls"}, inverter_topics()
+    assert "tcp/1/readings" not in lab.retained()
+    lab.k("delete", "pod", "poller")
+    apply(lab, "ConfigMap", "poller", data={"telegraf.conf": register_map(lab)})
+    start_pod(lab, "poller")
+    until("the end of the retained messages", lambda: not inverter_topics(), pause=0.5)
     wait_ready(lab, True)
 
 
@@ -250,11 +319,13 @@ def a_bad_map_leaves_the_old_one_running_also_after_a_restart(lab: Lab) -> None:
     lab.expect("tcp/1/result", lambda result: "retained" in result.get("error", ""), since)
     assert lab.command("renamed/1", "limit", 6)["status"] == "written"
     assert lab.meters["faulty"].writes[2:] == [(LIMIT, [6])], "a command has waited for the poller"
-    wait_ready(lab, False)
+    lab.expect_problem("InvalidConfiguration: ", "telegraf.conf:", "ASCII is not supported")
+    wait_ready(lab, True)
+    apply(lab, "ConfigMap", "poller", data={"telegraf.conf": register_map(lab)})
+    until("the end of the problem", lambda: "ASCII" not in lab.problem(), pause=0.5)
 
 
 def kills_during_an_outage_lose_only_the_reading_in_progress(lab: Lab) -> None:
-    apply(lab, "ConfigMap", "poller", data={"telegraf.conf": register_map(lab)})
     wait_ready(lab, True)
     first, in_progress = count_on(lab, 1), set()
     lab.stop("mosquitto")
@@ -277,9 +348,11 @@ def a_full_volume_is_reported_and_keeps_what_is_stored(lab: Lab) -> None:
     lab.stop("mosquitto")
     stored = count_on(lab, 3)
     until("the report", lambda: "new readings are lost" in lab.k("logs", "poller"))
+    lab.expect_problem("takes no new messages", "SAMPAN_MODBUS_OUTBOX_BYTES")
     count_on(lab, 5)
     lab.start_broker()
     lab.expect("gw/status", lambda status: status.get("lost_messages", 0) > 0)
+    lab.expect_problem("readings were lost")
     last = count_on(lab, 3)
     until("new readings", lambda: counted(lab)[-1] >= last)
     assert set(range(first, stored)) <= set(counted(lab))
@@ -324,6 +397,10 @@ STEPS = [
     a_late_response_is_not_taken_for_another_field,
     the_simulator_serves_changing_values_and_takes_writes,
     an_outage_of_the_broker_loses_no_reading_and_repeats_no_command,
+    an_echo_confirms_no_write,
+    quirks_are_named_and_their_workarounds_work,
+    a_value_stays_with_its_scale_factor_through_a_passing_exception,
+    what_a_device_has_retained_goes_with_it_also_while_the_poller_is_down,
     a_changed_map_is_taken_up,
     a_bad_map_leaves_the_old_one_running_also_after_a_restart,
 ]

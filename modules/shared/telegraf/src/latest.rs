@@ -1,7 +1,7 @@
 //! Retained readings. A broker retains one message for each topic, so each series of a device that has several also gets
 //! a topic of its own. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use sampan_guest::mqtt::Message;
@@ -11,57 +11,64 @@ use crate::{Series, topic_level};
 /// The longest name of a series in a topic.
 const MAX_LEVEL_BYTES: usize = 1024;
 
-/// The series whose readings are retained, by their devices, each with its own topic if it has one.
+/// The series whose readings are retained.
 #[derive(Default)]
 pub struct RetainedSeries {
     prefix: String,
-    devices: BTreeMap<String, BTreeMap<Series, Option<String>>>,
+    entries: Vec<Entry>,
+}
+
+struct Entry {
+    device: String,
+    series: Series,
+    own_topic: Option<String>,
 }
 
 impl RetainedSeries {
     /// `prefix` has the first levels of all topics, and `all` each retained series with its device's levels.
     pub fn new<'a>(prefix: &str, all: impl IntoIterator<Item = (&'a str, &'a Series)>) -> Self {
-        let mut by_device = BTreeMap::<_, BTreeSet<_>>::new();
-        for (device, series) in all {
-            by_device.entry(device).or_default().insert(series);
+        let all: Vec<_> = all.into_iter().collect();
+        let mut entries = Vec::new();
+        for &(device, series) in &all {
+            let others = all.iter().filter(|other| other.0 == device && other.1 != series);
+            let others: Vec<_> = others.map(|(_, other)| *other).collect();
+            let own_topic =
+                (!others.is_empty()).then(|| format!("{prefix}/{device}/latest/{}", level(series, &others)));
+            entries.push(Entry { device: device.to_owned(), series: series.clone(), own_topic });
         }
-        let mut devices = BTreeMap::new();
-        for (device, all) in by_device {
-            let topic =
-                |series| (all.len() > 1).then(|| format!("{prefix}/{device}/latest/{}", level(series, &all)));
-            devices.insert(
-                device.to_owned(),
-                all.iter().map(|series| (Series::clone(series), topic(series))).collect(),
-            );
-        }
-        Self { prefix: prefix.to_owned(), devices }
+        Self { prefix: prefix.to_owned(), entries }
     }
 
     /// The topics with retained readings, for [`Broker::set_devices`](crate::Broker::set_devices).
     pub fn topics(&self) -> BTreeSet<String> {
-        let shared = self.devices.keys().map(|device| format!("{}/{device}/readings", self.prefix));
-        shared.chain(self.devices.values().flat_map(BTreeMap::values).flatten().cloned()).collect()
+        let mut topics = BTreeSet::new();
+        for entry in &self.entries {
+            topics.insert(format!("{}/{}/readings", self.prefix, entry.device));
+            topics.extend(entry.own_topic.clone());
+        }
+        topics
     }
 
     /// The messages for a reading, given the one that is not retained.
     pub fn messages(&self, device: &str, series: &Series, message: Message) -> Vec<Message> {
-        let Some(own) = self.devices.get(device).and_then(|all| all.get(series)) else {
+        let Some(entry) = self.entries.iter().find(|entry| entry.device == device && entry.series == *series)
+        else {
             return vec![message];
         };
         let message = Message { retain: true, ..message };
-        let copy = own.clone().map(|topic| Message { topic, ..message.clone() });
+        let copy = entry.own_topic.clone().map(|topic| Message { topic, ..message.clone() });
         [message].into_iter().chain(copy).collect()
     }
 }
 
 /// The measurement, and the tags in which the series differs from another of that measurement.
-fn level(series: &Series, all: &BTreeSet<&Series>) -> String {
+fn level(series: &Series, others: &[&Series]) -> String {
     let escape = |text: &str| topic_level(text).replace(',', "%2C").replace('=', "%3D");
     let mut level = escape(&series.measurement);
     for (key, value) in &series.tags {
         let differs =
             |other: &&Series| other.measurement == series.measurement && other.tags.get(key) != Some(value);
-        if all.iter().any(differs) {
+        if others.iter().any(differs) {
             level.push_str(&format!(",{}={}", escape(key), escape(value)));
         }
     }

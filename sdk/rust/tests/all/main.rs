@@ -11,6 +11,7 @@ mod cloud;
 mod modbus;
 mod modbus_quirks;
 mod mqtt;
+mod mqtt_problems;
 
 /// Far longer than any test takes, so that a hanging test fails.
 const TEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);

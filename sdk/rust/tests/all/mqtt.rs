@@ -11,7 +11,7 @@ use crate::{TEST_TIMEOUT, run};
 
 const VERSIONS: [Version; 2] = [Version::V311, Version::V5];
 
-struct Broker {
+pub struct Broker {
     folder: tempfile::TempDir,
     /// A loopback address of this test alone, so that no other test takes the port while the broker is down.
     host: String,
@@ -20,13 +20,13 @@ struct Broker {
 }
 
 impl Broker {
-    fn new(number: u8) -> Self {
+    pub fn new(number: u8) -> Self {
         let host = format!("127.83.0.{number}");
         let port = TcpListener::bind((host.as_str(), 0)).unwrap().local_addr().unwrap().port();
         Self { folder: tempfile::tempdir().unwrap(), host, port, process: None }
     }
 
-    fn start(&mut self, settings: &str) {
+    pub fn start(&mut self, settings: &str) {
         let Self { folder, host, port, .. } = &*self;
         let config = format!(
             "user root\nlistener {port} {host}\nallow_anonymous true\nset_tcp_nodelay true\n{settings}\n"
@@ -45,7 +45,7 @@ impl Broker {
         self.tool("sub", "-c -i reader -q 2 -t out/# -E");
     }
 
-    fn stop(&mut self) {
+    pub fn stop(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().unwrap();
             process.wait().unwrap();
@@ -61,7 +61,7 @@ impl Broker {
         self.tool("sub", &arguments).lines().map(str::to_owned).collect()
     }
 
-    fn options(&self, version: Version) -> Options {
+    pub fn options(&self, version: Version) -> Options {
         let address = format!("{}:{}", self.host, self.port);
         Options { version, ..Options::new(address, "gateway", self.folder.path().join("outbox")) }
     }
