@@ -112,11 +112,16 @@ impl Devices {
     }
 
     pub fn problems(&self, cures: Cures, now: Duration) -> Vec<Problem> {
+        let mut known = self.0.values().filter_map(|entry| entry.health.as_ref());
+        let has_values = known.any(|health| health.state <= State::Partial);
         let mut unreachable = Vec::new();
         let mut failing = Vec::new();
         for (topic, entry) in self.0.iter().filter(|(_, entry)| now >= entry.since + PATIENCE) {
             let Some(health) = &entry.health else {
-                unreachable.push(format!("the device {topic} has not responded yet"));
+                // A first poll may be slow. That needs an explanation only while it keeps the poller unready.
+                if !has_values {
+                    unreachable.push(format!("the device {topic} has not been read yet"));
+                }
                 continue;
             };
             let Some((what, why)) = health.errors.first_key_value() else { continue };
@@ -165,11 +170,13 @@ mod tests {
         let mut devices = Devices::default();
         devices.replace(&["m/1".to_owned()].into(), at(0));
         assert_eq!(devices.problems(CURES, at(5)), []);
-        let silent = "the device m/1 has not responded yet; check A";
+        let silent = "the device m/1 has not been read yet; check A";
         assert_eq!(devices.problems(CURES, at(6)), [Problem::new("PeerUnreachable", Cause::Peer, silent)]);
 
         devices.set_health("m/1", health(State::Ok, &[]), at(7));
-        assert_eq!(devices.problems(CURES, at(20)), []);
+        devices.reset("m/2", at(7));
+        assert_eq!(devices.problems(CURES, at(20)), [], "another device has values");
+        devices.replace(&["m/1".to_owned()].into(), at(20));
         devices.set_health("m/1", health(State::Partial, &[("a", "bad"), ("b", "bad")]), at(20));
         assert_eq!(devices.problems(CURES, at(25)), []);
         let failing = "the device m/1 fails at a and others: bad; check B";

@@ -17,6 +17,7 @@ const END: u16 = 0x500;
 
 /// What comes back, given a request and the device's response.
 type Fault = fn(&[u8], Vec<u8>) -> Vec<u8>;
+type Change = fn(&mut Workarounds);
 
 struct Line {
     framing: Framing,
@@ -59,7 +60,7 @@ fn line(framing: Framing, fault: Fault) -> Rc<RefCell<Line>> {
     Rc::new(RefCell::new(Line { framing, device, fault, functions: Vec::new() }))
 }
 
-fn client(line: &Rc<RefCell<Line>>, change: fn(&mut Workarounds)) -> Client {
+fn client(line: &Rc<RefCell<Line>>, change: Change) -> Client {
     let framing = line.borrow().framing;
     let line = Rc::clone(line);
     let mut client = Client::over(framing, move |_| Ok(Box::new(Port(Rc::clone(&line), VecDeque::new()))));
@@ -114,8 +115,7 @@ fn an_echo_that_looks_like_a_response_gives_no_values() {
 
 #[test]
 fn a_line_without_an_echo_costs_one_read_at_most() {
-    for (change, expected) in
-        [((|_| ()) as fn(&mut Workarounds), &[3, 6, 6][..]), (|all| all.echo = Echo::Absent, &[6, 6])]
+    for (change, expected) in [((|_| ()) as Change, &[3, 6, 6][..]), (|all| all.echo = Echo::Absent, &[6, 6])]
     {
         let plain = line(Framing::Rtu, |_, response| response);
         let mut client = client(&plain, change);
@@ -157,9 +157,9 @@ fn each_quirk_is_named_and_has_a_workaround() {
         response[index] = response[index].wrapping_add_signed(change);
         response
     }
-    let extra: fn(&mut Workarounds) = |all| all.ignores_extra_bytes = true;
-    let length: fn(&mut Workarounds) = |all| all.ignores_length = true;
-    let cases: [(Framing, Fault, Quirk, fn(&mut Workarounds)); 5] = [
+    let extra: Change = |all| all.ignores_extra_bytes = true;
+    let length: Change = |all| all.ignores_length = true;
+    let cases: [(Framing, Fault, Quirk, Change); 5] = [
         (Framing::Tcp, longer, Quirk::ExtraBytes, extra),
         (
             Framing::Rtu,
