@@ -1,29 +1,23 @@
 //! The register map: Telegraf's configuration, checked and turned into devices with their requests. Pure.
 
-mod budget;
+pub mod factor;
 mod fields;
 mod file;
-mod filter;
 mod input;
 mod plan;
-mod section;
 #[cfg(test)]
 pub mod tests;
-mod text;
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use sampan_guest::device::serial::Parity;
-use sampan_guest::modbus::{Framing, Table};
+use sampan_guest::modbus::{Framing, Table, Workarounds};
+use sampan_telegraf::Series;
 
-pub use self::budget::Budget;
 pub use self::file::parse;
 pub use self::plan::Block;
-pub use self::text::decode;
 use crate::codec::Codec;
-
-pub type Tags = BTreeMap<String, String>;
 
 #[derive(Debug)]
 pub struct Map {
@@ -66,13 +60,8 @@ pub struct Options {
     pub heartbeat: Option<Duration>,
     pub requires_timestamp: bool,
     pub writes_multiple: bool,
-}
-
-/// The fields of one series are published in one reading.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Series {
-    pub measurement: String,
-    pub tags: Tags,
+    pub retains: bool,
+    pub workarounds: Workarounds,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -81,6 +70,8 @@ pub struct Field {
     pub table: Table,
     pub address: u16,
     pub codec: Codec,
+    /// The address of its scale factor.
+    pub factor: Option<u16>,
     /// An index into the device's series; `None` if a filter keeps the field out of the readings.
     pub series: Option<usize>,
     pub is_writable: bool,
@@ -106,7 +97,23 @@ impl Link {
     }
 }
 
+impl Device {
+    /// Whether a late response could pass for that of a later request.
+    pub fn lacks_transactions(&self) -> bool {
+        self.link.framing() == Framing::Rtu || self.options.workarounds.ignores_transaction
+    }
+}
+
 impl Field {
+    /// The addresses that a request for it must read.
+    pub fn span(&self) -> Range<usize> {
+        let own = usize::from(self.address)..self.end();
+        match self.factor {
+            Some(address) => factor::span(own, address),
+            None => own,
+        }
+    }
+
     /// The address after its last one.
     pub fn end(&self) -> usize {
         usize::from(self.address) + usize::from(self.codec.kind.length())
@@ -127,20 +134,4 @@ pub fn table_name(table: Table) -> &'static str {
         Table::HoldingRegisters => "holding",
         Table::InputRegisters => "input",
     }
-}
-
-/// A name as one level of a topic. Different names give different levels.
-pub fn topic_level(name: &str) -> String {
-    let mut level = String::new();
-    for character in name.chars() {
-        // Brokers close the connection at control characters and noncharacters.
-        let is_noncharacter =
-            matches!(character, '\u{fdd0}'..='\u{fdef}') || u32::from(character) & 0xfffe == 0xfffe;
-        if "/+#%@".contains(character) || character.is_control() || is_noncharacter {
-            level.extend(character.to_string().bytes().map(|byte| format!("%{byte:02X}")));
-        } else {
-            level.push(character);
-        }
-    }
-    level
 }
