@@ -56,6 +56,10 @@ def fixed_transaction(request: bytes) -> bytes:
     return tcp_frame(b"\0\0", registers([16] * request[11]))
 
 
+def asleep(request: bytes) -> bytes:
+    return tcp_frame(request[:2], bytes([request[7] | 0x80, DEVICE_FAILURE]))
+
+
 class Inverter:
     """It always gives 3,000 W, with an exponent that changes between responses. A limit and its exponent -2 follow."""
 
@@ -67,7 +71,7 @@ class Inverter:
     def respond(self, request: bytes) -> bytes:
         function, address, number = struct.unpack(">BHH", request[7:])
         if self.is_waking:
-            return tcp_frame(request[:2], bytes([function | 0x80, DEVICE_FAILURE]))
+            return asleep(request)
         if function == WRITE:
             self.limit = number
             return request

@@ -68,6 +68,7 @@ class Lab(Cluster):
         self.meters = {name: Meter() for name in ("tcp", "faulty", "rtu", "serial")}
         self.inverter = modbus_devices.Inverter()
         self.ports["inverter"] = modbus_devices.serve(12, self.inverter.respond)
+        self.ports["asleep"] = modbus_devices.serve(12, modbus_devices.asleep)
         self.ports["extra"] = modbus_devices.serve(12, modbus_devices.extra_byte)
         self.ports["converter"] = modbus_devices.serve(12, modbus_devices.fixed_transaction)
         self.ports["echo"] = modbus_devices.serve(8, modbus_devices.echoing_line)
@@ -153,6 +154,12 @@ class Lab(Cluster):
         conditions = json.loads(self.k("get", "pod", "poller", "-o", "json"))["status"].get("conditions", [])
         found = [one for one in conditions if (one["type"], one["status"]) == ("sampan.dev/Problem", "True")]
         return "".join(f"{one['reason']}: {one['message']}" for one in found)
+
+    def events(self, pod: str, reason: str) -> list[str]:
+        """The messages of a pod's warning events with this reason."""
+        events = json.loads(self.k("get", "events", "-o", "json"))["items"]
+        wanted = (pod, "Warning", reason)
+        return [one["message"] for one in events if (one["involvedObject"]["name"], one["type"], one["reason"]) == wanted]
 
     def expect_problem(self, *parts: str) -> None:
         def is_reported() -> bool:

@@ -125,6 +125,10 @@ def start_pod(lab: Lab, name: str) -> None:
     spec: dict[str, Any] = {"containers": [container], "volumes": [{"name": "map", "configMap": {"name": name}}]}
     if name == "simulator":
         container["args"] = ["simulate"]
+    elif name == "unclaimed":
+        variables = {"SAMPAN_MQTT_BROKER": f"mqtt://127.0.0.1:{lab.ports['broker']}", "SAMPAN_MODBUS_TOPIC": name}
+        container["env"] = [{"name": key, "value": value} for key, value in variables.items()]
+        spec["hostNetwork"] = True
     else:
         variables = {"SAMPAN_MQTT_BROKER": f"mqtt://127.0.0.1:{lab.ports['broker']}", "SAMPAN_MQTT_CLIENT_ID": "gw", "SLAVE": "1"}
         container["env"] = [{"name": key, "value": value} for key, value in variables.items()]
@@ -298,6 +302,22 @@ def what_a_device_has_retained_goes_with_it_also_while_the_poller_is_down(lab: L
     wait_ready(lab, True)
 
 
+def data_on_no_claim_gets_a_warning(lab: Lab) -> None:
+    head = f'[[inputs.modbus]]\nname = "asleep"\ncontroller = "tcp://127.0.0.1:{lab.ports["asleep"]}"\ntimeout = "60s"\n'
+    field = '{ name = "power", byte_order = "AB", data_type = "INT16", scale = 1.0, address = [0] }'
+    apply(lab, "ConfigMap", "unclaimed", data={"telegraf.conf": f"{head}slave_id = 1\nholding_registers = [{field}]\n"})
+    start_pod(lab, "unclaimed")
+    warnings = until("the warning", lambda: lab.events("unclaimed", "DataNotPersistent"), pause=0.5)
+    assert "readings" in warnings[0] and "/tmp" in warnings[0], warnings
+    assert not lab.events("poller", "DataNotPersistent")
+
+
+def a_release_would_wait_for_a_device_that_sleeps(lab: Lab) -> None:
+    until("the device's failure", lambda: lab.events("unclaimed", "FieldsFailing"), pause=0.5)
+    lab.k("wait", "--for=condition=sampan.dev/WaitingForPeer", "pod/unclaimed", "--timeout=100s")
+    lab.k("delete", "pod", "unclaimed")
+
+
 def a_changed_map_is_taken_up(lab: Lab) -> None:
     apply(lab, "ConfigMap", "poller", data={"telegraf.conf": register_map(lab, "renamed")})
     lab.expect("renamed/1/readings")
@@ -401,6 +421,8 @@ STEPS = [
     quirks_are_named_and_their_workarounds_work,
     a_value_stays_with_its_scale_factor_through_a_passing_exception,
     what_a_device_has_retained_goes_with_it_also_while_the_poller_is_down,
+    data_on_no_claim_gets_a_warning,
+    a_release_would_wait_for_a_device_that_sleeps,
     a_changed_map_is_taken_up,
     a_bad_map_leaves_the_old_one_running_also_after_a_restart,
 ]

@@ -52,7 +52,12 @@ pub fn check(
 
 /// The request for a value within the field's range, also after rounding. `codec` includes the field's scale factor.
 pub fn encode(device: &Device, field: &Field, codec: Codec, value: &Value) -> Result<Request, String> {
-    let words = codec.encode(value)?;
+    // The codec refuses a fraction if it has no scale, but a command must not depend on the factor being 0 just then.
+    let has_unit_factor = field.factor.is_some() && codec.scale == 1.0;
+    let words = match value.as_f64() {
+        Some(number) if has_unit_factor && value.is_f64() => codec.encode(&number.round().into())?,
+        _ => codec.encode(value)?,
+    };
     if field.factor.is_some() && factor::is_not_implemented(codec, &words) {
         return Err(format!("{value} would be stored as the mark for a value that is not implemented"));
     }
@@ -128,6 +133,18 @@ mod tests {
                 (Err(error), Err(part)) => assert!(error.contains(part), "{payload}: {error}"),
                 (result, _) => panic!("{payload}: {result:?}"),
             }
+        }
+    }
+
+    #[test]
+    fn a_fraction_is_rounded_whatever_the_scale_factor_is() {
+        let map = r#"holding_registers = [
+            { name = "a", byte_order = "AB", data_type = "UINT16", address = [7], scale_factor = 8, writable = true }]"#;
+        let device = devices(map).remove(0);
+        let field = &device.fields[0];
+        for (exponent, raw) in [(0, 63), (1, 6)] {
+            let codec = factor::apply(field.codec, exponent).unwrap();
+            assert_eq!(encode(&device, field, codec, &62.6.into()).unwrap().pdu(), [6, 0, 7, 0, raw]);
         }
     }
 

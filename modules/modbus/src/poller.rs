@@ -7,10 +7,10 @@ use sampan_guest::device::serial;
 use sampan_guest::modbus::Channel;
 use sampan_guest::mqtt::Message;
 use sampan_guest::net::Pollable;
-use sampan_guest::problems::Reporter;
+use sampan_guest::problems::{Cause, Reporter};
 use sampan_guest::{readiness, shutdown};
 use sampan_telegraf::command::{Command, Seen, Status};
-use sampan_telegraf::health::{Cures, Health, State};
+use sampan_telegraf::health::{Cures, FIELDS_FAILING, Health, State};
 use sampan_telegraf::settings::Settings;
 use sampan_telegraf::{Broker, CHECK_INTERVAL, Now, Reading, RetainedSeries, Source, topic_level};
 
@@ -149,7 +149,15 @@ impl Poller {
 
     fn report_problems(&mut self) {
         self.broker.set_map_error(self.source.error());
-        self.reporter.set(self.source.problem().into_iter().chain(self.broker.problems(CURES)));
+        let mut problems = self.broker.problems(CURES);
+        let failing = problems.iter_mut().find(|problem| problem.reason == FIELDS_FAILING);
+        // An inverter that sleeps at night must not roll a Release back.
+        if let Some(problem) = failing
+            && self.jobs().any(|job| job.is_out_of_service)
+        {
+            problem.cause = Cause::Peer;
+        }
+        self.reporter.set(self.source.problem().into_iter().chain(problems));
     }
 
     /// Takes up the next map once no write is in progress. A controller whose devices are unchanged goes on as it is.

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::map::{Block, Device};
 
 const ILLEGAL_FUNCTION: u8 = 1;
+pub const DEVICE_FAILURE: u8 = 4;
 pub const BUSY: u8 = 6;
 
 /// What a poll has learned so far.

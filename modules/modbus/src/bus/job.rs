@@ -8,13 +8,15 @@ use sampan_telegraf::{Now, Reading};
 use serde_json::{Map, Value};
 
 use super::Output;
-use super::attempt::{Attempt, BUSY, Results};
+use super::attempt::{Attempt, BUSY, DEVICE_FAILURE, Results};
 use super::requests::Requests;
 use super::silence::Silence;
 use crate::map::{Block, Device};
 
 /// The most causes that are reported for one outage.
 const MAX_CAUSES: usize = 8;
+/// How often in a row an earlier cause must come back to be reported again.
+const LASTING: u32 = 4;
 const SPLIT: &str = "the device refuses or ignores this request as a whole, so its values are from several responses; \
                      if that lasts, leave unused addresses out, or lower workarounds.max_word_registers_per_request \
                      (max_bit_registers_per_request for bits)";
@@ -24,6 +26,10 @@ pub struct Job {
     pub health: Option<Health>,
     /// The causes that were reported since the device became unreachable. They often alternate.
     causes: Vec<String>,
+    /// The last cause, and how often in a row it has come.
+    streak: (String, u32),
+    /// Whether all responses of the last poll said that the device has failed or is busy, as one that sleeps does.
+    pub is_out_of_service: bool,
     requests: Requests,
     /// The fields that the device has refused alone.
     refused: BTreeSet<usize>,
@@ -47,6 +53,8 @@ struct Poll {
     /// The Unix time of the last response with values.
     unix: Duration,
     has_response: bool,
+    /// Whether a response has said anything but that the device has failed or is busy.
+    is_in_service: bool,
 }
 
 /// What a poll has read of one series.
@@ -64,6 +72,8 @@ impl Job {
             device,
             health: None,
             causes: Vec::new(),
+            streak: (String::new(), 0),
+            is_out_of_service: false,
             refused: BTreeSet::new(),
             proven: None,
             due,
@@ -111,6 +121,7 @@ impl Job {
         let Some(poll) = &mut self.poll else { return };
         let Some(attempt) = &mut poll.attempt else { return };
         poll.has_response = true;
+        poll.is_in_service |= !matches!(response, Err(DEVICE_FAILURE | BUSY));
         if response == Err(BUSY) && poll.retries < self.device.options.busy_retries {
             poll.retries += 1;
             poll.retry_at = now.running + self.device.options.busy_wait;
@@ -153,10 +164,14 @@ impl Job {
     /// Nothing can be read from the device.
     pub fn unreachable(&mut self, Silence { why, state }: &Silence, output: &mut Vec<Output>) {
         self.forget_published();
-        if self.causes.len() == MAX_CAUSES || self.causes.contains(why) {
+        self.is_out_of_service = false;
+        let earlier = if self.streak.0 == *why { self.streak.1 } else { 0 };
+        self.streak = (why.clone(), earlier.saturating_add(1));
+        if self.causes.len() < MAX_CAUSES && !self.causes.contains(why) {
+            self.causes.push(why.clone());
+        } else if self.streak.1 < LASTING {
             return;
         }
-        self.causes.push(why.clone());
         let errors = [(self.device.link.controller().to_owned(), why.clone())].into();
         self.set_health(Health { state: *state, errors }, output);
     }
@@ -187,6 +202,7 @@ impl Job {
     fn finish(&mut self, poll: Poll, now: Duration, output: &mut Vec<Output>) {
         self.schedule(now);
         self.causes.clear();
+        self.is_out_of_service = poll.has_response && !poll.is_in_service;
         let mut errors = BTreeMap::new();
         let mut split = BTreeSet::<usize>::new();
         for block in self.device.blocks.iter().filter(|block| poll.results.is_split(&block.fields)) {

@@ -2,7 +2,8 @@
 //!
 //! Polls, writes and probes go in the order in which they became due. A unit that has missed a response is *suspect*:
 //! it gets only probes, whose values are discarded, until it responds. Without transaction IDs it is then left alone for one timeout,
-//! so that responses that are still on their way cannot pass for those of later requests.
+//! so that responses that are still on their way cannot pass for those of later requests. The units that check neither
+//! the transaction nor the unit of a response share that with every other unit.
 
 mod attempt;
 mod job;
@@ -255,6 +256,7 @@ impl Bus {
             Ok(_) if is_probe => {
                 unit.probe_at = None;
                 unit.free_at = now.running + rest;
+                self.delay_undiscerning(now.running + rest);
             }
             Ok(_) => unit.failures = 0,
             Err(silence) => {
@@ -265,6 +267,9 @@ impl Bus {
                     if is_shared { options.timeout * (1 << unit.failures.min(16)) } else { Duration::ZERO };
                 let pause = if unit.failures == 1 { Duration::ZERO } else { backoff.max(options.interval) };
                 unit.probe_at = Some(unit.free_at.max(now.running + pause.min(LONGEST_BACKOFF)));
+                if !matches!(result, Err(Failure::NotSent(_))) {
+                    self.suspect_undiscerning(now.running + options.timeout);
+                }
                 if is_probe {
                     self.lose(id, &silence);
                 } else {
@@ -277,6 +282,22 @@ impl Bus {
         self.free_at = now.running + options.pause_between_requests;
         if options.closes_after_poll && !self.has_writes() && !self.jobs.iter().any(Job::is_polling) {
             self.output.push(Output::Close);
+        }
+    }
+
+    /// Sends nothing but probes to the units that take any response, until this time.
+    fn delay_undiscerning(&mut self, until: Duration) {
+        for job in self.jobs.iter().filter(|job| job.device.takes_any_response()) {
+            let unit = self.units.entry(job.device.unit).or_default();
+            unit.free_at = unit.free_at.max(until);
+        }
+    }
+
+    /// Makes the units that take any response suspect, since another's is missing. Their probes begin at this time.
+    fn suspect_undiscerning(&mut self, at: Duration) {
+        self.delay_undiscerning(at);
+        for job in self.jobs.iter().filter(|job| job.device.takes_any_response()) {
+            self.units.entry(job.device.unit).or_default().probe_at.get_or_insert(at);
         }
     }
 

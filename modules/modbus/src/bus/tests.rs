@@ -257,6 +257,53 @@ fn without_transaction_ids_a_unit_rests_after_its_probe_as_with_rtu() {
 }
 
 #[test]
+fn a_unit_that_takes_any_response_gets_no_late_one_of_another_unit() {
+    let keys = "workarounds = {ignore_transaction_id = true, ignore_unit_id = true}";
+    let mut rig = Rig::new(keys, &[1, 2]);
+    rig.run(4, addresses);
+    rig.bus.output.clear();
+    // The converter passes the response of unit 1 on after the timeout, and then lags until the line is quiet.
+    let mut is_late = true;
+    let mut late_until = 0;
+    rig.run(20, |sent| {
+        if sent.1 == 1 && std::mem::take(&mut is_late) {
+            late_until = sent.0 + 2500;
+            return silence();
+        }
+        let unit = if sent.0 < late_until { 1 } else { sent.1 };
+        Ok(vec![unit.into(); sent.4.into()])
+    });
+    let values: Vec<_> = rig.readings("m/2").iter().map(|reading| reading.fields["f0"].clone()).collect();
+    assert_eq!(values, [2; 4]);
+
+    rig.bus.output.clear();
+    rig.run(300, |sent| if sent.1 == 1 { silence() } else { addresses(sent) });
+    assert!(rig.readings("m/2").len() >= 55, "{} beside a dead unit", rig.readings("m/2").len());
+}
+
+#[test]
+fn a_quirk_is_named_again_when_its_device_is_back() {
+    let mut rig = Rig::new("", &[1]);
+    for _ in 0..2 {
+        rig.run(30, |_| Err(Failure::Unconfirmed(Quirk::ExtraBytes.into())));
+        assert_eq!(rig.health(0).0, State::Failed);
+        rig.run(30, |_| silence());
+        assert_eq!(rig.health(0).0, State::Unreachable);
+    }
+}
+
+#[test]
+fn only_a_device_that_says_nothing_but_failure_or_busy_is_out_of_service() {
+    let mut rig = Rig::new("", &[1]);
+    for (code, expected) in [(4, true), (2, false), (6, true)] {
+        rig.poll(|_| Err(Failure::Exception(code)));
+        assert_eq!(rig.bus.jobs[0].is_out_of_service, expected, "{code}");
+    }
+    rig.poll(|sent| if touches(sent, 5) { Err(Failure::Exception(4)) } else { addresses(sent) });
+    assert!(!rig.bus.jobs[0].is_out_of_service);
+}
+
+#[test]
 fn an_ignored_address_is_isolated_wherever_it_is() {
     for (keys, bad) in
         ["", "transmission_mode = 'RTUoverTCP'"].into_iter().flat_map(|keys| (0..8).map(move |n| (keys, n)))

@@ -14,6 +14,8 @@ use crate::codec::{Codec, Kind, Location, Order, Output};
 
 const MEASUREMENT: &str = "modbus";
 const FACTOR: &str = "scale_factor";
+/// The types that a field may have if it is another's scale factor.
+const FACTOR_TYPES: [&str; 4] = ["INT16", "UINT16", "FIXED", "UFIXED"];
 /// The most registers in a read and in a write request.
 const MAX_READ: u16 = 125;
 const MAX_WRITTEN: u16 = 123;
@@ -355,9 +357,16 @@ fn factor_address(section: &Section<'_>, siblings: &[Section<'_>]) -> Result<Opt
     if sibling.peek("register").unwrap_or("holding") != section.peek("register").unwrap_or("holding") {
         return Err(section.about(FACTOR, &format!("{name:?} is in another type of register")));
     }
-    match sibling.addresses("address") {
-        Ok(Some(addresses)) => Ok(addresses.first().copied()),
-        _ => sibling.integer("address", u16::MAX),
+    let addresses = sibling.addresses("address").ok().flatten();
+    let is_one_register = addresses.as_ref().is_none_or(|addresses| addresses.len() == 1);
+    let kind = sibling.peek("type").or(sibling.peek("data_type"));
+    // A part of a wider number would often pass for an exponent.
+    if !is_one_register || kind.is_some_and(|kind| !FACTOR_TYPES.contains(&kind)) {
+        return Err(section.about(FACTOR, &format!("{name:?} must be an integer of 16 bits")));
+    }
+    match addresses {
+        Some(addresses) => Ok(addresses.first().copied()),
+        None => sibling.integer("address", u16::MAX),
     }
 }
 

@@ -102,6 +102,12 @@ impl Device {
     pub fn lacks_transactions(&self) -> bool {
         self.link.framing() == Framing::Rtu || self.options.workarounds.ignores_transaction
     }
+
+    /// Whether a late response of another unit could pass for one of its own.
+    pub fn takes_any_response(&self) -> bool {
+        let Workarounds { ignores_transaction, ignores_unit, .. } = self.options.workarounds;
+        self.link.framing() == Framing::Tcp && ignores_transaction && ignores_unit
+    }
 }
 
 impl Field {

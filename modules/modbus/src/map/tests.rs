@@ -191,6 +191,13 @@ fn what_cannot_be_honoured_is_refused_by_name_and_line() {
             request("", "{address=0, name='a', type='INT16', scale_factor='b'}"),
             "a.conf:6: scale_factor \"b\" must name",
         ),
+        (
+            request(
+                "",
+                "{address=0, name='a', type='INT16', scale_factor='b'}, {address=1, name='b', type='INT32'}",
+            ),
+            "scale_factor \"b\" must be an integer of 16 bits",
+        ),
         (request("", "{address=0, name='a', type='INT16', scale_factor=125}"), "too far"),
         (request("", "{address=0, name='a', type='INT32', scale_factor=1}"), "own registers"),
         (request("", "{address=0, name='a', type='FLOAT32', scale_factor=2}"), "needs an integer"),

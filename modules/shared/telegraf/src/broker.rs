@@ -25,7 +25,7 @@ const MAX_EVENTS: usize = 16;
 /// The longest wait on one connection while the other one has work, or is being opened.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
 const CONNECTING_WAIT: Duration = Duration::from_millis(250);
-/// For how long lost readings stay a problem.
+/// For how long a loss stays a problem.
 const LOSS_SHOWN: Duration = Duration::from_hours(1);
 
 /// A poller's side of MQTT. A device is named by its levels in topics, such as `meter/1`.
@@ -52,6 +52,7 @@ pub struct Broker {
     has_reconnected: bool,
     lost: u64,
     lost_at: Option<Instant>,
+    client_id_loss: Option<Problem>,
     /// Whether the outbox has refused the last messages.
     is_full: bool,
     /// The commands that have arrived.
@@ -86,10 +87,13 @@ impl Connection {
                 None => break,
                 Some(Event::Connected) => {
                     log::info!("connected to the broker for {}", self.purpose);
-                    (self.is_connected, self.error, is_new) = (true, None, true);
+                    self.is_connected = true;
+                    self.error = None;
+                    is_new = true;
                 }
                 Some(Event::Disconnected(error)) => {
-                    (self.is_connected, self.subscribed) = (false, 0);
+                    self.is_connected = false;
+                    self.subscribed = 0;
                     if self.error.replace(error.to_string()) != self.error {
                         log::warn!("no connection to the broker for {}: {error}", self.purpose);
                     }
@@ -139,6 +143,7 @@ impl Broker {
             has_reconnected: false,
             lost: 0,
             lost_at: None,
+            client_id_loss: settings.client_id_loss.clone(),
             is_full: false,
             received: Vec::new(),
         })
@@ -184,6 +189,10 @@ impl Broker {
             let message =
                 format!("readings were lost while the outbox was full; raise {size}, or enlarge the volume");
             problems.push(Problem::new("MessagesDropped", Cause::Other, message));
+        }
+        if self.started.elapsed() < LOSS_SHOWN {
+            problems.extend(self.client_id_loss.clone());
+            problems.extend(self.retained_topics.loss.clone());
         }
         problems.extend(self.devices.problems(cures, self.started.elapsed()));
         problems
@@ -325,7 +334,11 @@ impl Broker {
     /// messages are lost, and the statuses wait.
     pub fn store(&mut self) -> bool {
         let messages = std::mem::take(&mut self.messages);
-        (messages.is_empty() && (self.statuses.is_empty() || self.is_full)) || self.append(messages)
+        // Statuses that wait for a full outbox are tried by `retry`, and not in every turn.
+        if messages.is_empty() && (self.statuses.is_empty() || self.is_full) {
+            return true;
+        }
+        self.append(messages)
     }
 
     fn append(&mut self, mut messages: Vec<Message>) -> bool {
@@ -397,5 +410,30 @@ impl Broker {
         } else if let Err(error) = self.publisher.client.close(CONNECTING_WAIT) {
             log::warn!("failed to close the connection to the broker: {error}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_files_that_are_lost_at_the_start_are_problems() {
+        let data = tempfile::tempdir().unwrap();
+        let settings = Settings {
+            image: crate::image::EXAMPLE,
+            mqtt: Options::new("127.0.0.1:1", "id", data.path().join("outbox")),
+            prefix: "p".into(),
+            data: data.path().into(),
+            timestamp_unit: Duration::from_secs(1),
+            write_delay: Duration::ZERO,
+            client_id_loss: Some(Problem::new("DataLost", Cause::Other, "the ID")),
+        };
+        std::fs::write(data.path().join("retained.json"), [0; 16]).unwrap();
+        let mut problems =
+            Broker::open(&settings).unwrap().problems(Cures { if_unreachable: "", if_fields_fail: "" });
+        problems.retain(|problem| problem.reason == "DataLost");
+        let [id, list] = problems.as_slice() else { panic!("{problems:?}") };
+        assert!(id.message == "the ID" && list.message.contains("retained.json"), "{problems:?}");
     }
 }

@@ -6,11 +6,13 @@ use std::time::Duration;
 use sampan_guest::problems::{Cause, Problem};
 use serde_json::{Value, json};
 
+/// The reason of the problem with devices that are `partial` or `failed`.
+pub const FIELDS_FAILING: &str = "FieldsFailing";
 /// The most fields that a status names.
 const MAX_ERRORS: usize = 100;
 /// The most devices that a problem names.
 const MAX_NAMED: usize = 3;
-/// How long a device may fail before that is a problem, so that a single lost response is none.
+/// How long a device may fail before that is a problem, so that a failure that the next poll ends soon is none.
 const PATIENCE: Duration = Duration::from_secs(6);
 
 /// From the best to the worst.
@@ -134,7 +136,7 @@ impl Devices {
         }
         let problems = [
             summarize("PeerUnreachable", Cause::Peer, unreachable, cures.if_unreachable),
-            summarize("FieldsFailing", Cause::Other, failing, cures.if_fields_fail),
+            summarize(FIELDS_FAILING, Cause::Other, failing, cures.if_fields_fail),
         ];
         problems.into_iter().flatten().collect()
     }

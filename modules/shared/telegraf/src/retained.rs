@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use sampan_guest::mirrored;
+use sampan_guest::problems::{Cause, Problem};
 
 pub(crate) struct RetainedTopics {
     path: PathBuf,
@@ -13,6 +14,8 @@ pub(crate) struct RetainedTopics {
     /// Those of earlier maps, until the outbox has the messages that clear them.
     obsolete: BTreeSet<String>,
     is_saved: bool,
+    /// `DataLost` if the list of earlier runs could not be read.
+    pub loss: Option<Problem>,
 }
 
 impl RetainedTopics {
@@ -20,15 +23,19 @@ impl RetainedTopics {
     /// there, and another poller may have taken them over.
     pub fn open(data: &Path, prefix: &str) -> Self {
         let path = data.join("retained.json");
+        let mut loss = None;
         let mut current = read(&path).unwrap_or_else(|error| {
-            log::warn!(
-                "failed to read {}, so the retained messages of devices that were removed before this start stay: {error}",
+            let message = format!(
+                "failed to read {}, so the retained messages of devices that were removed before this start stay: \
+                 {error}; clear them at the broker, and check the disk of the volume",
                 path.display()
             );
+            log::warn!("{message}");
+            loss = Some(Problem::new("DataLost", Cause::Other, message));
             BTreeSet::new()
         });
         current.retain(|topic| topic.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/')));
-        Self { path, current, obsolete: BTreeSet::new(), is_saved: true }
+        Self { path, current, obsolete: BTreeSet::new(), is_saved: true, loss }
     }
 
     /// Takes the topics of a new map, and returns those that are to be cleared.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use sampan_guest::mirrored;
 use sampan_guest::mqtt::Options;
-use sampan_guest::problems::keeps_data;
+use sampan_guest::problems::{Cause, Problem, keeps_data};
 
 use crate::Image;
 
@@ -30,6 +30,15 @@ pub struct Settings {
     pub timestamp_unit: Duration,
     /// How long a message may wait in memory for the broker's acknowledgement.
     pub write_delay: Duration,
+    /// The problem of [`ClientId::loss`].
+    pub(crate) client_id_loss: Option<Problem>,
+}
+
+/// The client ID of `SAMPAN_MQTT_CLIENT_ID`, that of earlier runs, or a new one.
+pub struct ClientId {
+    pub text: String,
+    /// `DataLost` if the ID is new because the stored one is damaged.
+    pub loss: Option<Problem>,
 }
 
 /// A variable that is set and not blank.
@@ -65,7 +74,8 @@ impl Settings {
                 humantime::parse_duration(text).ok().filter(|delay| *delay <= Duration::from_mins(1))
             })?;
         let data = data_directory(image, "the readings that wait for the broker")?;
-        let mut mqtt = mqtt_options(image, &data)?;
+        let client_id = ClientId::load(image, &data);
+        let mut mqtt = mqtt_options(&client_id.text, &data)?;
         if let Some(size) = size(&image.variable("OUTBOX_BYTES"))? {
             mqtt.outbox_bytes = size;
         }
@@ -81,6 +91,7 @@ impl Settings {
             data,
             timestamp_unit: timestamp_unit.unwrap_or(Duration::from_secs(1)),
             write_delay: write_delay.unwrap_or_default(),
+            client_id_loss: client_id.loss,
         })
     }
 }
@@ -125,37 +136,49 @@ pub fn mounted_data_directory(image: Image) -> Option<String> {
     variable(&image.variable("DATA_DIR")).or_else(|| Path::new(VOLUME).is_dir().then(|| VOLUME.into()))
 }
 
-/// The options that the variables `SAMPAN_MQTT_*` give. The outbox and the default client ID are in `data`.
-pub fn mqtt_options(image: Image, data: &Path) -> Result<Options, String> {
-    let id = client_id(image, data);
-    let options = Options::from_env(&id, data.join("outbox")).map_err(|error| error.to_string())?;
+/// The options that the variables `SAMPAN_MQTT_*` give. The outbox is in `data`.
+fn mqtt_options(client_id: &str, data: &Path) -> Result<Options, String> {
+    let options = Options::from_env(client_id, data.join("outbox")).map_err(|error| error.to_string())?;
     options.ok_or_else(|| "SAMPAN_MQTT_BROKER is not set".into())
 }
 
-/// The client ID of `SAMPAN_MQTT_CLIENT_ID`, that of earlier runs, or a new one.
+/// The text of a [`ClientId`], for a caller that reports no loss.
 pub fn client_id(image: Image, data: &Path) -> String {
-    if let Some(id) = variable("SAMPAN_MQTT_CLIENT_ID") {
-        return id;
+    ClientId::load(image, data).text
+}
+
+impl ClientId {
+    /// A new ID is kept in the directory `data`.
+    pub fn load(image: Image, data: &Path) -> Self {
+        if let Some(text) = variable("SAMPAN_MQTT_CLIENT_ID") {
+            return Self { text, loss: None };
+        }
+        let prefix = format!("{}-", image.name);
+        let path = data.join("client-id");
+        let mut loss = None;
+        let stored = read_id(&path, &prefix).unwrap_or_else(|error| {
+            let message = format!(
+                "the client ID in {} is lost, so a new one is used: {error}; \
+                 set SAMPAN_MQTT_CLIENT_ID to go on with the former",
+                path.display()
+            );
+            log::error!("{message}");
+            loss = Some(Problem::new("DataLost", Cause::Other, message));
+            None
+        });
+        let text = stored.unwrap_or_else(|| format!("{prefix}{:08x}", RandomState::new().hash_one(0) as u32));
+        if let Err(error) = mirrored::write(&path, text.as_bytes()) {
+            log::warn!("failed to save the client ID in {}: {error}", path.display());
+        }
+        Self { text, loss }
     }
-    let prefix = format!("{}-", image.name);
-    let path = data.join("client-id");
-    let stored = read_id(&path, &prefix).unwrap_or_else(|error| {
-        log::error!(
-            "the client ID in {} is lost, so a new one is used: {error}; \
-             set SAMPAN_MQTT_CLIENT_ID to go on with the former",
-            path.display()
-        );
-        None
-    });
-    let id = stored.unwrap_or_else(|| format!("{prefix}{:08x}", RandomState::new().hash_one(0) as u32));
-    if let Err(error) = mirrored::write(&path, id.as_bytes()) {
-        log::warn!("failed to save the client ID in {}: {error}", path.display());
-    }
-    id
 }
 
 fn read_id(path: &Path, prefix: &str) -> Result<Option<String>, String> {
-    let Some(bytes) = mirrored::read(path).map_err(|error| error.to_string())? else { return Ok(None) };
+    let Some(bytes) = mirrored::read(path).map_err(|error| error.to_string())? else {
+        let has_copy = path.with_added_extension("copy").exists();
+        return if has_copy { Err("the file is missing, and its copy is damaged".into()) } else { Ok(None) };
+    };
     match String::from_utf8(bytes) {
         Ok(id) if id.starts_with(prefix) && id.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(Some(id)),
         _ => Err("the file is damaged".into()),
@@ -165,6 +188,28 @@ fn read_id(path: &Path, prefix: &str) -> Result<Option<String>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_id_is_lost_only_with_both_copies_and_that_is_a_problem() {
+        let data = tempfile::tempdir().unwrap();
+        let load = || ClientId::load(crate::image::EXAMPLE, data.path());
+        let damage = |name| fs::write(data.path().join(name), [0; 16]).unwrap();
+        let first = load();
+        damage("client-id");
+        let second = load();
+        assert_eq!((&second.text, first.loss, second.loss), (&first.text, None, None));
+
+        damage("client-id");
+        damage("client-id.copy");
+        let loss = load().loss.unwrap();
+        assert_eq!((loss.reason.as_str(), loss.cause), ("DataLost", Cause::Other));
+        assert!(loss.message.contains("SAMPAN_MQTT_CLIENT_ID"), "{}", loss.message);
+        assert_eq!(load().loss, None);
+
+        fs::remove_file(data.path().join("client-id")).unwrap();
+        damage("client-id.copy");
+        assert!(load().loss.is_some());
+    }
 
     #[test]
     fn sizes_are_parsed_or_refused() {

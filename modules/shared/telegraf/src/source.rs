@@ -31,6 +31,8 @@ pub struct Source<T> {
     copy: Option<PathBuf>,
     /// The content of the copy, while it could not be written.
     unsaved: Option<Vec<u8>>,
+    /// Why it could not be written.
+    save_error: Option<String>,
     seen: Option<Result<Version, String>>,
     /// What is wrong with the mounted files.
     error: Option<String>,
@@ -54,6 +56,7 @@ impl<T> Source<T> {
             memory: settings::size(&image.memory_variable())?.unwrap_or(settings::LOAD_MEMORY),
             copy: data.map(|data| data.join(format!("last-{}.json", image.document))),
             unsaved: None,
+            save_error: None,
             seen: None,
             error: None,
             has_valid_version: false,
@@ -95,8 +98,17 @@ impl<T> Source<T> {
         self.error.as_deref()
     }
 
+    /// `InvalidConfiguration` for the mounted files, or else `StorageFull` while the copy of the valid ones is missing.
     pub fn problem(&self) -> Option<Problem> {
-        Some(Problem::new("InvalidConfiguration", Cause::Settings, self.describe(self.error()?)))
+        if let Some(error) = self.error() {
+            return Some(Problem::new("InvalidConfiguration", Cause::Settings, self.describe(error)));
+        }
+        let message = format!(
+            "failed to save a copy of the {}, which a restart after an invalid edit needs: {}; make room on the volume",
+            self.image.document,
+            self.save_error.as_ref()?
+        );
+        Some(Problem::new("StorageFull", Cause::Other, message))
     }
 
     fn describe(&self, error: &str) -> String {
@@ -156,9 +168,10 @@ impl<T> Source<T> {
 
     fn save(&mut self) -> io::Result<()> {
         if let (Some(path), Some(bytes)) = (&self.copy, &self.unsaved) {
-            mirrored::write(path, bytes)?;
+            mirrored::write(path, bytes).inspect_err(|error| self.save_error = Some(error.to_string()))?;
         }
         self.unsaved = None;
+        self.save_error = None;
         Ok(())
     }
 
@@ -201,4 +214,41 @@ fn read((_, files): &Version, budget: &Budget) -> Result<Files, String> {
         Ok((name, text))
     };
     files.iter().map(text).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A source whose only valid text is `valid = true`.
+    fn source(file: &Path, data: &Path) -> Source<()> {
+        let mut source = Source::from_environment(crate::image::EXAMPLE, Some(data), |files, _, _| {
+            let is_valid = files.iter().all(|(_, text)| text.contains("valid = true"));
+            is_valid.then_some(()).ok_or_else(|| "a typo".to_owned())
+        })
+        .unwrap();
+        source.path = file.to_owned();
+        source
+    }
+
+    #[test]
+    fn a_copy_that_cannot_be_saved_is_a_problem_until_it_is_and_then_serves_a_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("a.conf");
+        let data = directory.path().join("data");
+        let reason = |source: &Source<()>| source.problem().map(|problem| (problem.reason, problem.cause));
+        fs::write(&file, "valid = true\n").unwrap();
+        let mut running = source(&file, &data);
+        running.first().unwrap();
+        assert_eq!(reason(&running), Some(("StorageFull".into(), Cause::Other)));
+
+        fs::create_dir(&data).unwrap();
+        assert_eq!(running.edited(), None);
+        assert_eq!(reason(&running), None);
+
+        fs::write(&file, "valid = treu\n").unwrap();
+        let mut restarted = source(&file, &data);
+        restarted.first().unwrap();
+        assert_eq!(reason(&restarted), Some(("InvalidConfiguration".into(), Cause::Settings)));
+    }
 }

@@ -4,8 +4,9 @@ use std::{fmt, io};
 
 use super::wire::Packet;
 
-/// The codes of a CONNACK, in both versions, with which a broker says that it is unavailable, busy or shutting down.
-const UNAVAILABLE: [u8; 4] = [3, 0x88, 0x89, 0x8b];
+/// The codes of a CONNACK, in both versions, with which a broker says that it is unavailable, busy or shutting down,
+/// has exceeded a quota, is replaced by another for a while, or gets too many connections.
+const UNAVAILABLE: [u8; 7] = [3, 0x88, 0x89, 0x8b, 0x97, 0x9c, 0x9f];
 
 #[derive(Debug)]
 struct Refusal(io::Error);

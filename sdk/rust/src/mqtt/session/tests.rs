@@ -382,6 +382,8 @@ fn a_refused_login_differs_from_an_unavailable_broker() {
         (Version::V311, 3, false),
         (Version::V5, 0x86, true),
         (Version::V5, 0x89, false),
+        (Version::V5, 0x97, false),
+        (Version::V5, 0x9f, false),
     ] {
         let mut rig = Rig::new(version);
         rig.session.disconnected(rig.now);
