@@ -3,11 +3,14 @@
 mod access;
 mod broker;
 mod config;
+mod files;
 mod memory;
 mod message;
+mod settings;
 mod shell;
 mod store;
 mod text;
+mod websocket;
 
 use std::process::ExitCode;
 

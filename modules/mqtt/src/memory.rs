@@ -11,6 +11,8 @@ const MAX_PLANNED_BYTES: u64 = 256 << 20;
 pub const CONNECTION_BYTES: usize = 26 << 10;
 /// What the node holds for a TLS session.
 pub const TLS_BYTES: usize = 48 << 10;
+/// The request that opens a WebSocket, and later the frames that its socket has not taken.
+pub const WEBSOCKET_BYTES: usize = 32 << 10;
 
 /// The parts of the memory.
 pub struct Memory {

@@ -1,32 +1,15 @@
-//! Reads the text files that people edit: the configuration, passwords and ACLs.
+//! Decodes the text files that people edit: the configuration, passwords and ACLs.
 
-use std::io::Read as _;
-use std::path::Path;
-
-/// The largest file. It is the limit of a ConfigMap too.
-const MAX_BYTES: u64 = 1 << 20;
-
-/// The text of a file in UTF-8 or UTF-16; the error names the file.
-pub fn read(path: &Path) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    let named = |why: &dyn std::fmt::Display| format!("failed to read {}: {why}", path.display());
-    let file = std::fs::File::open(path).map_err(|error| named(&error))?;
-    file.take(MAX_BYTES + 1).read_to_end(&mut bytes).map_err(|error| named(&error))?;
-    if bytes.len() as u64 > MAX_BYTES {
-        return Err(named(&"the file is larger than 1 MiB"));
-    }
-    decode(bytes).ok_or_else(|| named(&"the file is neither UTF-8 nor UTF-16 with a byte order mark"))
-}
-
-fn decode(bytes: Vec<u8>) -> Option<String> {
+/// The text of a file in UTF-8 or UTF-16.
+pub fn decode(bytes: &[u8]) -> Option<String> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
     };
-    let text: String = match bytes.as_slice() {
+    let text: String = match bytes {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        _ => String::from_utf8(bytes).ok(),
+        _ => String::from_utf8(bytes.to_vec()).ok(),
     }?;
     (!text.contains('\0')).then_some(text)
 }
@@ -67,8 +50,8 @@ mod tests {
         let text = "\u{feff}# note\r\nlistener 1883 \r\n";
         let wide = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.as_bytes().to_vec(), wide] {
-            assert_eq!(lines(&decode(bytes).unwrap()).collect::<Vec<_>>(), [(2, "listener 1883")]);
+            assert_eq!(lines(&decode(&bytes).unwrap()).collect::<Vec<_>>(), [(2, "listener 1883")]);
         }
-        assert_eq!(decode(b"a\0b\0".to_vec()), None);
+        assert_eq!(decode(b"a\0b\0"), None);
     }
 }

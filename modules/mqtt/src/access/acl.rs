@@ -136,7 +136,7 @@ fn excludes(filter: &str, other: &str) -> bool {
 }
 
 /// Whether some topic is selected by both.
-fn overlaps(one: &str, other: &str) -> bool {
+pub fn overlaps(one: &str, other: &str) -> bool {
     let (mut ones, mut others) = (one.split('/'), other.split('/'));
     loop {
         match (ones.next(), others.next()) {

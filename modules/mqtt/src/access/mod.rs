@@ -3,22 +3,17 @@
 mod acl;
 mod passwords;
 
-use std::path::PathBuf;
-
 use sampan_mqtt_wire::server::code;
 
-use self::acl::Acl;
-pub use self::acl::Action;
-use self::passwords::Passwords;
-use crate::config::Listener;
-use crate::text;
+pub use self::acl::{Acl, Action, overlaps};
+pub use self::passwords::Passwords;
 
 /// The rules of one listener.
 #[derive(Default, PartialEq)]
 pub struct Access {
-    allow_anonymous: bool,
-    passwords: Option<Passwords>,
-    acl: Option<Acl>,
+    pub allow_anonymous: bool,
+    pub passwords: Option<Passwords>,
+    pub acl: Option<Acl>,
 }
 
 /// Whom the ACL is asked about. The user's name is one that a password or a certificate has proved.
@@ -29,37 +24,6 @@ pub struct Identity<'a> {
 }
 
 impl Access {
-    /// Reads the listener's files.
-    pub fn load(listener: &Listener, warnings: &mut Vec<String>) -> Result<Self, String> {
-        let allow_anonymous = listener.security.allow_anonymous == Some(true);
-        let mut access = Self { allow_anonymous, passwords: None, acl: None };
-        access.load_passwords(listener, warnings)?;
-        access.load_acl(listener)?;
-        Ok(access)
-    }
-
-    /// After an error the former passwords stay.
-    pub fn load_passwords(&mut self, listener: &Listener, warnings: &mut Vec<String>) -> Result<(), String> {
-        self.passwords = match (&listener.security.password_file, &listener.security.login) {
-            (Some(file), _) => {
-                let (passwords, skipped) = Passwords::parse(&text::read(file)?);
-                warnings.extend(skipped.iter().map(|why| format!("{}:{why}", file.display())));
-                Some(passwords)
-            }
-            (None, login) => login.as_ref().map(|(user, password)| Passwords::single(user, password)),
-        };
-        Ok(())
-    }
-
-    /// After an error the former rules stay.
-    pub fn load_acl(&mut self, listener: &Listener) -> Result<(), String> {
-        let parse = |file: &PathBuf| {
-            Acl::parse(&text::read(file)?).map_err(|why| format!("{}:{why}", file.display()))
-        };
-        self.acl = listener.security.acl_file.as_ref().map(parse).transpose()?;
-        Ok(())
-    }
-
     /// The proved user name, or the reason code of the refusal. A name that cannot be checked counts as anonymous.
     pub fn authenticate<'a>(
         &self,

@@ -1,6 +1,7 @@
 //! The password files that `mosquitto_passwd` writes: salted SHA-512 (`$6$`), and PBKDF2 with SHA-512 (`$7$`).
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use base64ct::{Base64, Encoding as _};
 use sha2::{Digest as _, Sha512};
@@ -40,6 +41,17 @@ impl Passwords {
             }
         }
         (Self(all), skipped)
+    }
+
+    /// As [`Passwords::parse`], but refuses what is no password file at all. A file with a bad entry is taken, because
+    /// the edit may also revoke a password.
+    pub fn check(file: &Path, content: &str) -> Result<(Self, Vec<String>), String> {
+        match text::lines(content).next() {
+            Some((number, _)) if !text::lines(content).any(|(_, line)| line.contains(':')) => {
+                Err(format!("{}:{number}: expected USER:HASH from `mosquitto_passwd`", file.display()))
+            }
+            _ => Ok(Self::parse(content)),
+        }
     }
 
     pub fn single(user: &str, password: &str) -> Self {

@@ -2,22 +2,18 @@
 //!
 //! A bridge is a persistent session whose connection the broker opens itself.
 
-use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
-use std::num::NonZeroU32;
 use std::time::Duration;
 
-use sampan_mqtt_delivery::sender::{self, Overdue, Policy, Rejected, Sender};
-use sampan_mqtt_delivery::subscriptions::{Response, Resubscribe, Step, Subscriptions, Wish};
-use sampan_mqtt_wire::server::{Options, Publish, RetainHandling, code};
-use sampan_mqtt_wire::{self as wire, Capabilities, Connect, Packet, Qos, Version, kind};
+use sampan_mqtt_delivery::sender::{self, Overdue};
+use sampan_mqtt_delivery::subscriptions::Response;
+use sampan_mqtt_wire::server::{Publish, code};
+use sampan_mqtt_wire::{self as wire, Packet, Qos, Version, kind};
 
 use super::connect::MAX_WINDOW;
-use super::connection::{Connection, Phase, Role};
+use super::connection::{Phase, Role};
+use super::link::{Dial, FIRST_PROBE_PAUSE, Link, connect_packet, fingerprint};
 use super::metrics::Loss;
-use super::publish::RECEIVE_MAXIMUM;
-use super::state::{FOR_EVER, bridge_session_name, rejected_session_name};
 use super::{Broker, ConnectionId, Ending, earliest};
 use crate::config::{Bridge, Notifications, Rule};
 use crate::memory::{CONNECTION_BYTES, TLS_BYTES};
@@ -30,159 +26,9 @@ const STABLE: Duration = Duration::from_secs(60);
 const ECHO_TIME: Duration = Duration::from_secs(30);
 /// After so many connections without an acknowledgement, QoS 2 is taken to be the cause.
 const QOS_2_ATTEMPTS: u32 = 3;
-
-/// A connection that the shell must open.
-pub struct Dial {
-    pub id: ConnectionId,
-    pub bridge: usize,
-    pub host: String,
-    pub port: u16,
-}
-
-pub struct Link {
-    pub session: QueueId,
-    /// The queue of the messages that the remote broker has rejected. It exists from the first one on.
-    pub rejected: QueueId,
-    pub sender: Sender,
-    subscriptions: Subscriptions,
-    /// What the remote broker has announced last.
-    capabilities: Capabilities,
-    /// How the connection ends, if the remote broker ends it.
-    pub ending: sender::Ending,
-    pub connection: Option<ConnectionId>,
-    pub connections: u64,
-    dial_at: Duration,
-    /// Whether the shell has yet to be told of the connection.
-    dial: Option<Dial>,
-    /// The attempts since the last good connection, and how many of them were accepted but acknowledged nothing.
-    failures: u32,
-    fruitless: u32,
-    address: usize,
-    /// Whether CONNECT has Mosquitto's mark of a bridge, and whether the remote broker has ever accepted that.
-    is_private: bool,
-    knows_private: bool,
-    avoids_qos_2: bool,
-    pub is_retain_available: bool,
-    pub(super) opened_at: Duration,
-    keep_alive: Duration,
-    pinged_at: Duration,
-    /// How many messages the remote broker had acknowledged before this connection.
-    acknowledged: u64,
-    /// The hashes of sent messages that the remote broker will send back, with their times.
-    echoes: VecDeque<(u64, Duration)>,
-    /// It is set if a subscription has asked for retained messages.
-    pub replays: Option<super::replay::Replays>,
-    last_error: String,
-}
-
-impl Link {
-    pub fn new(bridge: &Bridge) -> Self {
-        let rate = bridge.rate.and_then(NonZeroU32::new);
-        // Where rejected messages are dropped, each is sent as long as a refusal costs no connection.
-        let rejected = if bridge.drop_rejected { Rejected::SetAside } else { Policy::BRIDGE.rejected };
-        let mut subscriptions = Subscriptions::new(Resubscribe::Shared, 1..=last_subscription_id(bridge));
-        for rule in &bridge.incoming {
-            subscriptions.set(&rule.filter, Wish::Subscribe(rule.qos));
-        }
-        Self {
-            session: QueueId::of(&bridge_session_name(&bridge.name)),
-            rejected: QueueId::of(&rejected_session_name(&bridge.name)),
-            sender: Sender::new(Policy { ack_timeout: bridge.ack_timeout, rate, rejected, ..Policy::BRIDGE }),
-            subscriptions,
-            capabilities: Capabilities::default(),
-            ending: sender::Ending::Other,
-            connection: None,
-            connections: 0,
-            dial_at: Duration::ZERO,
-            dial: None,
-            failures: 0,
-            fruitless: 0,
-            address: 0,
-            is_private: bridge.try_private && bridge.version == Version::V311,
-            knows_private: false,
-            avoids_qos_2: false,
-            is_retain_available: false,
-            opened_at: Duration::ZERO,
-            keep_alive: Duration::ZERO,
-            pinged_at: Duration::ZERO,
-            acknowledged: 0,
-            echoes: VecDeque::new(),
-            replays: None,
-            last_error: String::new(),
-        }
-    }
-
-    /// Remembers a message that is sent, if the remote broker will send it back.
-    pub(super) fn expect_echo(&mut self, bridge: &Bridge, packet: &Publish<'_>, now: Duration) {
-        // With the mark of a bridge, or the option No Local of MQTT 5, it knows better.
-        let comes_back = !self.is_private && bridge.version == Version::V311;
-        if comes_back && bridge.incoming.iter().any(|rule| wire::topic::matches(&rule.filter, packet.topic)) {
-            if self.echoes.len() >= MAX_WINDOW {
-                self.echoes.pop_front();
-            }
-            self.echoes.push_back((fingerprint(packet), now));
-        }
-    }
-
-    /// Adds the requests for subscriptions that are due to a connection's output.
-    fn subscribe(&mut self, bridge: &Bridge, connection: &mut Connection, now: Duration) -> io::Result<()> {
-        while let Some(step) = self.subscriptions.next_step(&self.capabilities, now) {
-            match step {
-                Step::Send(id, filter, qos) => {
-                    let qos = qos.unwrap_or(Qos::AtMostOnce).min(connection.max_qos);
-                    let mut packet = Packet::subscription(bridge.version, &filter, Some(qos), id)?;
-                    if bridge.version == Version::V5 {
-                        // MQTT forbids No Local for a shared subscription.
-                        let no_local = !super::is_shared(&filter);
-                        let retain_handling = RetainHandling::IfNew;
-                        packet = packet.with_options(Options {
-                            qos,
-                            no_local,
-                            retain_as_published: true,
-                            retain_handling,
-                        });
-                    }
-                    connection.output.extend(packet.encode());
-                }
-                Step::Unsupported(filter, feature) => {
-                    log::error!(
-                        "bridge {}: the remote broker has no {feature}, which {filter:?} needs",
-                        bridge.name
-                    );
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The packet identifiers up to this one are those of a bridge's subscriptions.
-pub(super) fn last_subscription_id(bridge: &Bridge) -> u16 {
-    bridge.incoming.len().clamp(1, usize::from(u16::MAX / 2)) as u16
-}
-
-fn fingerprint(packet: &Publish<'_>) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (packet.topic, packet.payload).hash(&mut hasher);
-    hasher.finish()
-}
-
-fn connect_packet(bridge: &Bridge, max_packet_bytes: usize) -> io::Result<Packet> {
-    let login = bridge.user.clone().map(|user| (user, bridge.password.clone().unwrap_or_default()));
-    let will =
-        wire::Message { retain: bridge.outgoing_retain, ..wire::Message::new(bridge.state_topic(), "0") };
-    let packet = Packet::connect(&Connect {
-        version: bridge.version,
-        client_id: bridge.remote_id(),
-        login: login.as_ref(),
-        will: bridge.notifies_remotely().then_some(&will),
-        keep_alive: bridge.keep_alive,
-        session_expiry: (!bridge.clean_session).then_some(FOR_EVER),
-        max_packet_bytes: Some(max_packet_bytes as u32),
-        max_in_flight: Some(RECEIVE_MAXIMUM),
-    });
-    Ok(packet?.without_empty_password())
-}
+const LONGEST_PROBE_PAUSE: Duration = Duration::from_hours(1);
+/// The codes of a CONNACK that blame the client ID or the login, in MQTT 3.1.1 and 5.
+const LOGIN_REFUSALS: [u8; 8] = [2, 4, 5, 0x85, 0x86, 0x87, 0x8a, 0x8c];
 
 impl From<io::Error> for Ending {
     fn from(error: io::Error) -> Self {
@@ -200,9 +46,48 @@ impl Broker {
         self.bridges.iter_mut().find_map(|link| link.dial.take())
     }
 
+    /// The next bridge whose first address the shell must try, with that host and port.
+    pub fn next_probe(&mut self) -> Option<(usize, String, u16)> {
+        let index = self.bridges.iter_mut().position(|link| std::mem::take(&mut link.wants_probe))?;
+        let (host, port) = self.config.bridges.get(index)?.addresses.first()?.clone();
+        Some((index, host, port))
+    }
+
+    /// Notes that a bridge's first address accepts connections.
+    pub fn return_to_first_address(&mut self, index: usize) {
+        let Some(link) = self.bridges.get_mut(index).filter(|link| link.probe_at.is_some()) else { return };
+        // If it accepts connections and refuses the bridge, the other address must not be given up all the time.
+        link.probe_pause = (2 * link.probe_pause).min(LONGEST_PROBE_PAUSE);
+        self.reconnect_bridge(index, "its first address is back");
+    }
+
+    /// Ends a bridge's connection, and begins again with the first address.
+    pub fn reconnect_bridge(&mut self, index: usize, why: &str) {
+        if let Some(id) = self.bridges.get(index).and_then(|link| link.connection) {
+            self.close(id, Ending::new(code::SUCCESS, why));
+        }
+        if let Some(link) = self.bridges.get_mut(index) {
+            link.address = 0;
+            link.dial_at = self.state.now;
+            earliest(&mut self.timer, link.dial_at);
+        }
+    }
+
+    /// Whether a bridge has sent all that its queue has.
+    fn has_sent_all(&self, id: QueueId) -> bool {
+        let is_sent = self.state.queues.get(&id).is_some_and(|queue| {
+            queue.waiting_count() == 0
+                && queue.replays.is_empty()
+                && queue.taken.iter().all(|taken| taken.holder.is_some())
+        });
+        is_sent && !self.log.has_unread(id)
+    }
+
     /// Connects, subscribes, pings, or gives up waiting for an acknowledgement, when it is time.
     pub(super) fn check_bridge(&mut self, index: usize) {
         let now = self.state.now;
+        self.repeat_retained(index);
+        let has_sent_all = self.bridges.get(index).is_some_and(|link| self.has_sent_all(link.session));
         let Some((link, bridge)) = self.bridges.get_mut(index).zip(self.config.bridges.get(index)) else {
             return;
         };
@@ -232,10 +117,18 @@ impl Broker {
             }
             return self.close(id, Ending(code::UNSPECIFIED_ERROR, why));
         }
-        if overdue == Some(Overdue::Ping) || link.pinged_at + link.keep_alive <= now {
+        if overdue == Some(Overdue::Ping)
+            || link.pinged_at + link.keep_alive <= now
+            || link.retained.wants_ping(now)
+        {
             connection.output.extend(Packet::new(kind::PINGREQ, &[]).encode());
             link.pinged_at = now;
             link.sender.pinged(now);
+            link.retained.pinged(has_sent_all.then_some(self.state.sequence));
+        }
+        if link.probe_at.is_some_and(|time| time <= now) {
+            link.probe_at = Some(now + link.probe_pause);
+            link.wants_probe = true;
         }
         earliest(&mut self.timer, link.pinged_at + link.keep_alive);
         self.watch_bridge(index);
@@ -244,7 +137,13 @@ impl Broker {
     /// Sets the timer for [`Self::check_bridge`], after a change of what the bridge waits for.
     pub(super) fn watch_bridge(&mut self, index: usize) {
         let Some(link) = self.bridges.get(index) else { return };
-        for time in [link.sender.next_time(), link.subscriptions.next_time()].into_iter().flatten() {
+        let times = [
+            link.sender.next_time(),
+            link.subscriptions.next_time(),
+            link.retained.next_time(),
+            link.probe_at,
+        ];
+        for time in times.into_iter().flatten() {
             earliest(&mut self.timer, time);
         }
     }
@@ -258,6 +157,7 @@ impl Broker {
         };
         let packet = connect_packet(bridge, max_packet_bytes);
         let packet = packet.map(|packet| if link.is_private { packet.with_bridge_flag() } else { packet });
+        let packet = packet.map(|packet| if bridge.is_mqtt_31 { packet.with_version_3_1() } else { packet });
         let version = bridge.version;
         let session = link.session;
         let is_first = link.connections == 0 && link.failures == 0;
@@ -291,15 +191,28 @@ impl Broker {
         let now = self.state.now;
         let connection = self.connections.get_mut(&id).ok_or_else(Ending::gone)?;
         let (link, bridge) =
-            self.bridges.get_mut(index).zip(self.config.bridges.get(index)).ok_or_else(Ending::gone)?;
+            self.bridges.get_mut(index).zip(self.config.bridges.get_mut(index)).ok_or_else(Ending::gone)?;
         if packet.kind != kind::CONNACK {
             return Err(wire::malformed().into());
         }
+        if bridge.version == Version::V5 && packet.connection_code() == Some(1) {
+            // That is how a broker of MQTT 3.1.1 refuses a version. As in Mosquitto, this holds until the next start.
+            bridge.version = Version::V311;
+            link.is_private = bridge.try_private;
+            return Err(Ending::new(
+                code::SUCCESS,
+                "the remote broker has no MQTT 5, so the bridge uses 3.1.1",
+            ));
+        }
+        link.is_refused = packet.connection_code().is_some_and(|reason| LOGIN_REFUSALS.contains(&reason));
         let refused_mark =
             link.is_private && matches!(packet.connection_code(), Some(1 | code::UNSUPPORTED_VERSION));
         // Any other response shows that the mark is understood.
         link.is_private &= !refused_mark;
         link.knows_private = true;
+        if let Some(reason) = packet.connection_code().filter(|_| link.is_refused) {
+            return Err(Ending(code::UNSPECIFIED_ERROR, wire::reason(reason)));
+        }
         let (is_present, limits) = packet.acceptance(bridge.version)?;
         let seconds = limits.keep_alive.filter(|seconds| *seconds > 0).unwrap_or(bridge.keep_alive);
         link.keep_alive = Duration::from_secs(seconds.into());
@@ -316,21 +229,12 @@ impl Broker {
         connection.window = usize::from(limits.in_flight.min(self.config.max_in_flight)).min(MAX_WINDOW);
         connection.max_packet_bytes = limits.packet_bytes as usize;
         connection.max_qos = if link.avoids_qos_2 { limits.qos.min(Qos::AtLeastOnce) } else { limits.qos };
-        if !(is_present && link.subscriptions.is_settled()) {
-            // In a session that it still has, a broker of MQTT 5 repeats no retained messages.
-            link.replays = (!is_present || bridge.version == Version::V311).then(Default::default);
-        }
+        link.watch.connected(now);
+        link.retained.connected(bridge, is_present, now);
+        let is_on_first = link.address % bridge.addresses.len().max(1) == 0;
+        link.probe_at = (!is_on_first && !bridge.round_robin).then_some(now + link.probe_pause);
         link.subscriptions.connected(is_present);
         link.subscribe(bridge, connection, now)?;
-        if bridge.notifies_remotely() {
-            let retain = limits.retain && bridge.outgoing_retain;
-            let state = wire::Message {
-                qos: Qos::AtMostOnce,
-                retain,
-                ..wire::Message::new(bridge.state_topic(), "1")
-            };
-            connection.output.extend(Packet::publish(bridge.version, &state, 0)?.encode());
-        }
         log::info!("bridge {} is connected to {}", bridge.name, connection.peer);
         let key = link.session;
         let session = self.state.sessions.get_mut(&key).ok_or_else(Ending::gone)?;
@@ -345,6 +249,29 @@ impl Broker {
         earliest(&mut self.timer, now);
         self.ready.insert(key);
         self.notify(index, "1");
+        self.notify_remotely(id, index)?;
+        self.repeat_retained(index);
+        Ok(())
+    }
+
+    /// Publishes at the remote broker that the bridge is connected. The will says the opposite.
+    fn notify_remotely(&mut self, id: ConnectionId, index: usize) -> Result<(), Ending> {
+        if !self.config.bridges.get(index).is_some_and(Bridge::notifies_remotely) {
+            return Ok(());
+        }
+        let packet_id = self.next_packet_id(id);
+        let connection = self.connections.get_mut(&id).ok_or_else(Ending::gone)?;
+        let (link, bridge) =
+            self.bridges.get(index).zip(self.config.bridges.get(index)).ok_or_else(Ending::gone)?;
+        // A remote broker that ignores this topic must not block the only place in the window.
+        let qos =
+            if connection.window > 1 { connection.max_qos.min(Qos::AtLeastOnce) } else { Qos::AtMostOnce };
+        let retain = link.is_retain_available && bridge.outgoing_retain;
+        let state = wire::Message { qos, retain, ..wire::Message::new(bridge.state_topic(), "1") };
+        connection.output.extend(Packet::publish(bridge.version, &state, packet_id)?.encode());
+        if qos != Qos::AtMostOnce {
+            connection.in_flight.insert(packet_id, link.session);
+        }
         Ok(())
     }
 
@@ -358,8 +285,12 @@ impl Broker {
         let now = self.state.now;
         let (link, bridge) = self.link(index).ok_or_else(Ending::gone)?;
         match (packet.kind, packet.acknowledgement(version)) {
-            (kind::PINGRESP, _) => link.sender.ponged(now),
+            (kind::PINGRESP, _) => {
+                link.sender.ponged(now);
+                link.retained.ponged();
+            }
             (kind::SUBACK, Some((id, reason))) => {
+                link.retained.subscribed(link.opened_at, now);
                 if let Some(Response::Refused { filter, is_repeated: false }) =
                     link.subscriptions.respond(id, reason, now)
                 {
@@ -391,6 +322,7 @@ impl Broker {
         connection.skip = size;
         let session = connection.session;
         self.count_loss(Loss::TooLarge, session, 1);
+        self.record_large_packet(session);
         self.take_in(id, Message::status(String::new(), String::new(), message.qos), packet)
     }
 
@@ -407,11 +339,26 @@ impl Broker {
         let was_open = phase == Phase::Open;
         link.sender.disconnected(link.ending, now);
         link.ending = sender::Ending::Other;
+        // The SDK marks the failures of TLS in this way.
+        if std::mem::take(&mut link.is_refused) || (!was_open && why.starts_with("TLS: ")) {
+            link.watch.refused(now, why);
+        } else {
+            link.watch.failed(now, why);
+        }
+        if was_open {
+            link.retained.disconnected(now);
+            if link.probe_at.take().is_none() {
+                link.probe_pause = FIRST_PROBE_PAUSE;
+            }
+            if let Some(queue) = self.state.queues.get_mut(&link.session) {
+                queue.replays.clear();
+            }
+        }
         let has_acknowledged = link.sender.acknowledged > link.acknowledged;
         if was_open && (has_acknowledged || (!had_messages && now >= link.opened_at + STABLE)) {
             link.failures = 0;
             link.fruitless = 0;
-            link.address = 0;
+            link.address = if bridge.round_robin { link.address + 1 } else { 0 };
             link.last_error.clear();
         } else {
             link.fruitless += u32::from(was_open && had_messages);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sampan_mqtt_wire::Version;
 use sampan_mqtt_wire::server::{self, Acceptance, Frame, Login, Violation, code};
 
-use super::connection::Phase;
+use super::connection::{Phase, Role};
 use super::metrics::Loss;
 use super::publish::RECEIVE_MAXIMUM;
 use super::state::{FOR_EVER, SESSION_BYTES, Will};
@@ -26,6 +26,8 @@ struct Admission {
     name: String,
     user: Option<String>,
     password_version: Option<u32>,
+    /// Whether its CONNACK says that a session is present, which that of MQTT 3.1 cannot.
+    is_told_of_session: bool,
 }
 
 impl Broker {
@@ -45,8 +47,11 @@ impl Broker {
         };
         let settings = self.config.listeners.get(listener).cloned().ok_or_else(Ending::gone)?;
         let admitted = self.authenticate(id, listener, &settings, &login).and_then(|admission| {
+            if frame.is_version_3_1() && login.client_id.is_empty() {
+                return Err(Ending::new(code::CLIENT_ID_NOT_VALID, "MQTT 3.1 needs a client ID"));
+            }
             self.check_limits(&settings, &login, &admission)?;
-            Ok(admission)
+            Ok(Admission { is_told_of_session: !frame.is_version_3_1(), ..admission })
         });
         match admitted {
             Ok(admission) => self.open_session(id, &settings, login, &admission),
@@ -91,13 +96,17 @@ impl Broker {
         };
         let needs_id = settings.security.refuse_empty_client_id
             || (login.version == Version::V311 && !login.clean_start);
-        let name = match (settings.use_username_as_client_id, &user, login.client_id) {
-            (true, Some(user), _) => user.clone(),
-            (true, None, _) => {
+        let name = match (settings.use_username_as_client_id, user.as_deref().or(login.user), login.client_id)
+        {
+            // A name that nothing has proved serves as well as any other client ID.
+            (true, Some(user), _) if !user.is_empty() => user.to_owned(),
+            (true, ..) => {
                 return refuse(code::NOT_AUTHORIZED, "use_username_as_clientid needs a user name");
             }
             (_, _, "") if needs_id => return refuse(code::CLIENT_ID_NOT_VALID, "the client ID is empty"),
-            (_, _, "") => format!("auto-{random:016x}"),
+            (_, _, "") => {
+                format!("{}{random:016x}", settings.security.auto_id_prefix.as_deref().unwrap_or("auto-"))
+            }
             (_, _, name) => name.to_owned(),
         };
         if name.len() > MAX_NAME_BYTES {
@@ -109,7 +118,7 @@ impl Broker {
         if self.belongs_to_another(QueueId::of(&name), user.as_deref()) {
             return refuse(code::NOT_AUTHORIZED, "the session with this client ID belongs to another user");
         }
-        Ok(Admission { name, user, password_version })
+        Ok(Admission { name, user, password_version, is_told_of_session: true })
     }
 
     /// A user's session can be neither read nor discarded by others, unless that user has been removed.
@@ -143,7 +152,9 @@ impl Broker {
             return refuse(code::RETAIN_NOT_SUPPORTED, "its will is retained, and retain_available is false");
         }
         if will.zip(self.config.max_payload_bytes).is_some_and(|(will, limit)| will.payload.len() > limit) {
-            return refuse(code::PACKET_TOO_LARGE, "its will exceeds message_size_limit");
+            let reason =
+                if login.version == Version::V5 { code::PACKET_TOO_LARGE } else { code::NOT_AUTHORIZED };
+            return refuse(reason, "its will exceeds message_size_limit");
         }
         let former = self.state.sessions.get(&QueueId::of(&admission.name));
         let is_unchanged = former.map_or(login.session_expiry == 0, |former| {
@@ -164,6 +175,7 @@ impl Broker {
             + if has_will { 0 } else { will_size };
         while needed > 0 && !self.state.memory.sessions.has(needed) {
             if !self.end_longest_abandoned(QueueId::of(&admission.name)) {
+                self.record_memory_limit("sessions");
                 return refuse(code::QUOTA_EXCEEDED, "the container's memory limit allows no more sessions");
             }
         }
@@ -183,7 +195,17 @@ impl Broker {
         admission: &Admission,
     ) -> Result<(), Ending> {
         let (key, name, now) = (QueueId::of(&admission.name), admission.name.as_str(), self.state.now);
-        if let Some(former) = self.state.sessions.get(&key).and_then(|session| session.connection) {
+        let role = self.connection(id)?.role;
+        let will_topic =
+            login.will.as_ref().map(|will| self.mounted(role, will.message.topic)).transpose()?;
+        if let Some(session) = self.state.sessions.get_mut(&key)
+            && let Some(former) = session.connection
+        {
+            if session.is_durable() && !login.clean_start {
+                // As in Mosquitto, a client that goes on with its session has not been away.
+                session.will = None;
+            }
+            self.incidents.record_takeover(key, name, now);
             self.close(
                 former,
                 Ending::new(code::SESSION_TAKEN_OVER, "another connection has the same client ID"),
@@ -203,8 +225,8 @@ impl Broker {
             expiry: login.session_expiry,
             away: 0,
         });
-        let will = login.will.take().map(|will| {
-            let message = Message::received(will.message.topic.to_owned(), will.message, 0);
+        let will = login.will.take().zip(will_topic).map(|(will, topic)| {
+            let message = Message::received(topic, will.message, 0);
             message.charge(&self.state.memory.sessions);
             Will { message, delay: Duration::from_secs(will.delay.into()) }
         });
@@ -214,7 +236,7 @@ impl Broker {
             self.note_change(key);
         }
         let acceptance = Acceptance {
-            session_present,
+            session_present: session_present && admission.is_told_of_session,
             receive_maximum: RECEIVE_MAXIMUM,
             max_packet_bytes: self.max_packet_bytes as u32,
             topic_aliases: settings.max_topic_alias,
@@ -244,6 +266,8 @@ impl Broker {
                 user.unwrap_or("an anonymous user")
             );
         }
+        self.traffic.logins += 1;
+        self.traffic.most_clients = self.traffic.most_clients.max(self.state.sessions.len() as u64);
         self.wake_session(key);
         Ok(())
     }
@@ -347,6 +371,7 @@ impl Broker {
         let lifetime = [own, self.config.session_expiry].into_iter().flatten().min();
         let (away, delay) = (session.away(now), session.will.as_ref().map(|will| will.delay));
         if lifetime.is_some_and(|lifetime| away >= lifetime) {
+            self.traffic.expired_sessions += u64::from(session.is_durable());
             return self.end_session(id);
         }
         if delay.is_some_and(|delay| away >= delay) {
@@ -357,7 +382,7 @@ impl Broker {
         }
     }
 
-    fn publish_will(&mut self, id: QueueId) {
+    pub(super) fn publish_will(&mut self, id: QueueId) {
         let Some(will) = self.state.sessions.get_mut(&id).and_then(|session| session.will.take()) else {
             return;
         };
@@ -409,14 +434,19 @@ impl Broker {
         // If its listener is gone, a session's messages are checked when it connects to another.
         let by_listener = |access: &Access| access.allows(session.identity(), action, topic);
         let connection = session.connection.and_then(|connection| self.connections.get(&connection));
+        // The session may have subscribed through a listener with another mount point.
+        let mount_point = connection.map_or("", |connection| self.mount_point(connection.role));
+        if action == Action::Read && topic.strip_prefix(mount_point).is_none_or(str::is_empty) {
+            return false;
+        }
         self.access_of(connection.map(|connection| connection.role), session.port)
             .map_or(action == Action::Read, by_listener)
     }
 
     /// The rules of a connection's listener, or else of the first listener with the port.
-    pub(super) fn access_of(&self, role: Option<super::Role>, port: u16) -> Option<&Access> {
+    pub(super) fn access_of(&self, role: Option<Role>, port: u16) -> Option<&Access> {
         match role {
-            Some(super::Role::Client(listener)) => self.access.get(listener),
+            Some(Role::Client(listener)) => self.access.get(listener),
             _ => self.access.get(self.config.listeners.iter().position(|listener| listener.port == port)?),
         }
     }
@@ -425,5 +455,6 @@ impl Broker {
 /// Clients cannot publish the broker's own topics, except the state that another broker's bridge reports.
 fn is_reserved(topic: &str) -> bool {
     let is_state = topic.starts_with("$SYS/broker/connection/") && topic.ends_with("/state");
-    topic.starts_with('$') && (super::is_shared(topic) || (topic.starts_with("$SYS/") && !is_state))
+    let is_system = topic == "$SYS" || topic.starts_with("$SYS/");
+    super::is_shared(topic) || (is_system && !is_state)
 }

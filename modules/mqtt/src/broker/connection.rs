@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use sampan_mqtt_wire::server::Frame;
 use sampan_mqtt_wire::{Qos, Version};
 
 use crate::memory::Lease;
@@ -45,11 +46,15 @@ pub struct Connection {
     pub password_version: Option<u32>,
     /// Whether the client is another broker's bridge.
     pub is_remote_bridge: bool,
+    /// Whether the ACL has refused one of its subscriptions.
+    pub was_denied: bool,
     /// The beginning of a packet.
     pub input: Vec<u8>,
     /// The bytes of a packet that is too large which have yet to be discarded.
     pub skip: usize,
     pub output: Vec<u8>,
+    /// How many bytes at the beginning of the output are the rest of a packet.
+    output_rest: usize,
     /// Acknowledgements that wait for the next commit.
     pub held: Vec<u8>,
     /// Unacknowledged messages for which the log has no room, with their identifiers. Acknowledgements and pings pass
@@ -87,9 +92,11 @@ impl Connection {
             certificate: None,
             password_version: None,
             is_remote_bridge: false,
+            was_denied: false,
             input: Vec::new(),
             skip: 0,
             output: Vec::new(),
+            output_rest: 0,
             held: Vec::new(),
             parked: VecDeque::new(),
             parked_bytes: 0,
@@ -116,6 +123,21 @@ impl Connection {
     /// The buffer for a packet that may pass the acknowledgements, but not CONNACK.
     pub fn direct(&mut self) -> &mut Vec<u8> {
         if self.phase == Phase::Accepting { &mut self.held } else { &mut self.output }
+    }
+
+    /// Removes the first bytes of the output, and returns how many packets begin in them.
+    pub fn take_output(&mut self, count: usize) -> u64 {
+        let mut packets = 0;
+        let mut next = self.output_rest;
+        while next < count
+            && let Some(Ok(Some(frame))) = self.output.get(next..).map(|rest| Frame::split(rest, usize::MAX))
+        {
+            next += frame.size;
+            packets += 1;
+        }
+        self.output_rest = next.saturating_sub(count);
+        self.output.drain(..count.min(self.output.len()));
+        packets
     }
 
     pub fn buffered_bytes(&self) -> usize {

@@ -10,10 +10,10 @@ use std::time::Duration;
 use sampan_mqtt_wire::server::{self, Publish, code};
 use sampan_mqtt_wire::{Qos, kind, topic};
 
-use super::bridge::last_subscription_id;
 use super::connect::MAX_WINDOW;
 use super::connection::{Connection, OUTPUT_BYTES, Phase, Role};
 use super::forward::Candidate;
+use super::link::last_subscription_id;
 use super::metrics::Loss;
 use super::queue::{Entry, Source, Taken};
 use super::{Broker, ConnectionId, Ending, earliest};
@@ -188,7 +188,7 @@ impl Broker {
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(self.read_failed(&error)),
             };
-            self.send_from_memory(id, message.sequence)?;
+            self.send_from_memory(id, message.sequence, message.sequence)?;
             let offer = self.offer(id, &message, &target, None);
             let (Offer::Sent(..) | Offer::Kept(..) | Offer::Copied(..) | Offer::Done, Some(queue)) =
                 (&offer, self.state.queues.get_mut(&id))
@@ -209,14 +209,24 @@ impl Broker {
             Some(replay) if has_backlog => replay.sequence,
             _ => Sequence::MAX,
         };
-        self.send_from_memory(id, before).and(from_log)
+        // A bridge's backlog may take hours, and its repetition leaves out what has passed it.
+        let is_bridge = self.bridges.iter().any(|link| link.session == id);
+        self.send_from_memory(id, if is_bridge { Sequence::MAX } else { before }, before).and(from_log)
     }
 
-    /// Sends the messages in memory and the retained ones that are older than `before`.
-    fn send_from_memory(&mut self, id: QueueId, before: Sequence) -> Result<(), Blocked> {
+    /// Sends the messages in memory that are older than `before`, and the replays that are older than `replays_before`.
+    fn send_from_memory(
+        &mut self,
+        id: QueueId,
+        before: Sequence,
+        replays_before: Sequence,
+    ) -> Result<(), Blocked> {
         while let Some(queue) = self.state.queues.get(&id) {
-            let replay =
-                queue.replays.front().map(|replay| replay.sequence).filter(|sequence| *sequence < before);
+            let replay = queue
+                .replays
+                .front()
+                .map(|replay| replay.sequence)
+                .filter(|sequence| *sequence < replays_before);
             let entry =
                 queue.front().filter(|entry| entry.message.sequence < replay.map_or(before, |last| last + 1));
             let Some((message, target)) = entry.map(|entry| (entry.message.clone(), entry.target.clone()))
@@ -267,11 +277,13 @@ impl Broker {
         let start = replay.after.as_deref().map_or(Bound::Included(prefix), Bound::Excluded);
         let later =
             self.state.retained.range::<str, _>((start, Bound::Unbounded)).map(|(_, message)| message);
+        let link = self.bridges.iter().find(|link| link.session == id);
         let message = later.take_while(|message| message.topic.starts_with(prefix)).find(|message| {
             let is_current = message.sequence <= replay.sequence && !message.has_expired(self.unix_time);
             is_current
                 && topic::matches(&replay.filter, &message.topic)
                 && self.allows(id, Action::Read, &message.topic)
+                && link.is_none_or(|link| !link.retained.has_carried(&message.topic, message.sequence))
         })?;
         let qos = if self.config.upgrade_qos {
             subscription.options.qos
@@ -354,6 +366,8 @@ impl Broker {
         for (holder, connection) in self.receivers(id) {
             let mut packet = message.packet(target, self.unix_time);
             packet.qos = packet.qos.min(connection.max_qos);
+            packet.topic =
+                packet.topic.strip_prefix(self.mount_point(connection.role)).unwrap_or(packet.topic);
             if let Some(filter) = filter {
                 let subscription = self.state.sessions.get(&connection.session)?.subscriptions.get(filter)?;
                 packet.qos = packet.qos.min(subscription.options.qos);
@@ -420,6 +434,7 @@ impl Broker {
         packet.encode(connection.version, &mut connection.output);
         self.output_bytes += connection.output.len() - before;
         self.counters.sent += 1;
+        self.traffic.sent.payload_bytes += packet.payload.len() as u64;
         if packet.qos == Qos::AtMostOnce {
             return Offer::Done;
         }

@@ -13,6 +13,7 @@ use sampan_mqtt_wire::{Qos, topic};
 use super::connection::Connection;
 use super::deliver::Offer;
 use super::metrics::Loss;
+use super::problems::{Incident, quoted};
 use super::state::{FOR_EVER, rejected_session_name};
 use super::{Broker, ConnectionId, earliest};
 use crate::config::{Bridge, Rule};
@@ -53,7 +54,18 @@ fn probe_outline(
 
 impl Broker {
     /// Sends a message on a bridge's connection, or keeps it.
-    pub(super) fn forward(&mut self, candidate: &Candidate<'_>, packet: Publish<'_>) -> Offer {
+    pub(super) fn forward(&mut self, candidate: &Candidate<'_>, mut packet: Publish<'_>) -> Offer {
+        let Candidate { bridge, queue, message, .. } = *candidate;
+        let is_state = packet.retain && !self.is_outdated(bridge, queue, message);
+        packet.retain = is_state;
+        let offer = self.send_or_keep(candidate, packet);
+        if is_state && !matches!(offer, Offer::Blocked) {
+            self.note_forwarded(bridge, queue, message);
+        }
+        offer
+    }
+
+    fn send_or_keep(&mut self, candidate: &Candidate<'_>, packet: Publish<'_>) -> Offer {
         let Candidate { bridge: index, holder, queue, message, .. } = *candidate;
         let now = self.state.now;
         let (Some(link), Some(bridge), Some(connection)) =
@@ -81,6 +93,7 @@ impl Broker {
             {
                 return self.lose(candidate, Loss::NoRule);
             }
+            link.first_unselected.get_or_insert_with(|| quoted(&message.topic));
             self.counters.keep_unselected(now, &bridge.name, &message.topic);
             return self.keep(candidate, now + KEPT_RETRY);
         };
@@ -202,6 +215,12 @@ impl Broker {
             link.sender.withdraw(candidate.message.sequence);
         }
         self.count_loss(loss, candidate.queue, 1);
+        if loss == Loss::TooLarge {
+            let subject = self.subject(candidate.queue);
+            self.incidents.record(Incident::Dropped(loss), self.state.now, || {
+                format!("messages of {subject} are dropped for their size; raise bridge_max_packet_size or the remote broker's limit")
+            });
+        }
         Offer::Done
     }
 
@@ -231,6 +250,17 @@ impl Broker {
     fn set_aside(&mut self, candidate: &Candidate<'_>, why: &str, retry_at: Duration) -> Offer {
         let Candidate { message, target, .. } = *candidate;
         let now = self.state.now;
+        if self.is_repetition(message) {
+            // It stays retained, and the next connection repeats it.
+            self.record_refusal(
+                candidate.bridge,
+                &format!("the retained message of {}: {why}", quoted(&message.topic)),
+            );
+            if let Some(link) = self.bridges.get_mut(candidate.bridge) {
+                link.sender.withdraw(message.sequence);
+            }
+            return Offer::Done;
+        }
         let Some((link, bridge)) =
             self.bridges.get_mut(candidate.bridge).zip(self.config.bridges.get(candidate.bridge))
         else {
@@ -238,6 +268,9 @@ impl Broker {
         };
         self.counters.keep_rejected(now, &bridge.name, message, why);
         let rejected = link.rejected;
+        if link.first_rejected.is_none() || self.log.backlog(rejected).messages == 0 {
+            link.first_rejected = Some(quoted(&message.topic));
+        }
         if candidate.queue == rejected {
             return self.keep(candidate, retry_at);
         }
@@ -307,7 +340,18 @@ impl Broker {
         if is_refused && let Some(bridge) = self.config.bridges.get(index) {
             self.counters.refused_remotely(now, &bridge.name, reason);
         }
+        if let Response::Refused(why) = &response {
+            self.record_refusal(index, &format!("messages: {why}"));
+        }
         self.watch_bridge(index);
         is_refused
+    }
+
+    fn record_refusal(&mut self, index: usize, what: &str) {
+        let Some(bridge) = self.config.bridges.get(index) else { return };
+        self.incidents.record(Incident::RefusedRemotely(index), self.state.now, || {
+            let cure = "check its permissions and quotas, or set sampan_bridge_rate";
+            format!("the remote broker of bridge {} refuses {what}; {cure}", bridge.name)
+        });
     }
 }

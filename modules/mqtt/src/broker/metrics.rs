@@ -1,13 +1,11 @@
-//! Counts what the broker does and drops, and reports it: in the container's log, to Prometheus, and in `$SYS` topics.
+//! Counts what the broker does and drops, and reports it: in the container's log, and to Prometheus.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use sampan_mqtt_wire::Qos;
-
+use super::Broker;
 use super::connection::{Phase, Role};
-use super::{Broker, earliest};
 use crate::message::{Message, QueueId};
 use crate::store::Backlog;
 
@@ -42,7 +40,7 @@ const LOSSES: [(Loss, &str, &str); 10] = [
     (Loss::RetainedFull, "retained_full", "the memory for retained messages is full"),
     (Loss::SessionEnded, "session_ended", "the session has ended"),
     (Loss::SlowClient, "slow_client", "it reads too slowly, and its queue in memory is full"),
-    (Loss::TooLarge, "too_large", "they exceed the receiver's largest packet"),
+    (Loss::TooLarge, "too_large", "they exceed a limit of the size"),
 ];
 
 #[derive(Default)]
@@ -59,6 +57,10 @@ pub struct Counters {
 }
 
 impl Counters {
+    pub fn dropped(&self) -> u64 {
+        self.losses.values().sum()
+    }
+
     fn may_report(&mut self, now: Duration, kind: &'static str) -> bool {
         let is_due = self.reported.get(kind).is_none_or(|last| now >= *last + REPORT_INTERVAL);
         if is_due {
@@ -160,9 +162,13 @@ impl Broker {
             let (kind, name) = self.state.describe(id);
             log::warn!("dropped {count} messages of {kind} {name:?}, {total} in all for this reason: {why}");
         }
+        self.record_loss(loss, id, why);
+        if matches!(loss, Loss::LogFull | Loss::QueueLimit | Loss::SlowClient) {
+            self.repair_retained(id);
+        }
     }
 
-    fn client_count(&self) -> u64 {
+    pub(super) fn client_count(&self) -> u64 {
         self.connections
             .values()
             .filter(|one| one.phase == Phase::Open && matches!(one.role, Role::Client(_)))
@@ -170,7 +176,7 @@ impl Broker {
     }
 
     /// Each queue's messages on the disk and in memory; bridges first, and then the longest.
-    fn backlogs(&self) -> Vec<(QueueId, Backlog)> {
+    pub(super) fn backlogs(&self) -> Vec<(QueueId, Backlog)> {
         let measure = |(id, queue): (&QueueId, &super::queue::Queue)| {
             let Backlog { messages, bytes } = self.log.backlog(*id);
             (
@@ -303,41 +309,5 @@ impl Broker {
         );
         let rates = all.map(|(key, link)| (key, link.sender.rate(self.state.now).unwrap_or(0).into()));
         text.family("bridge_rate_limit", "The most messages a second; 0 for no limit.", rates);
-    }
-
-    /// Publishes the changed `$SYS` topics, and goes on doing so while a subscription can select them. The `newcomer`
-    /// gets them as retained messages instead.
-    pub(super) fn publish_system_topics(&mut self, newcomer: Option<QueueId>) {
-        let interval = self.config.sys_interval.filter(|_| self.state.routes.has_system_route());
-        self.system_topics_at = interval.map(|interval| self.state.now + interval);
-        let Some(next) = self.system_topics_at else { return };
-        earliest(&mut self.timer, next);
-        for (name, value) in [
-            ("version", "sampan".to_owned()),
-            ("uptime", format!("{} seconds", self.state.now.as_secs())),
-            ("clients/connected", self.client_count().to_string()),
-            ("clients/total", self.state.sessions.len().to_string()),
-            ("publish/messages/received", self.counters.received.to_string()),
-            ("publish/messages/sent", self.counters.sent.to_string()),
-            ("publish/messages/dropped", self.counters.losses.values().sum::<u64>().to_string()),
-            ("retained messages/count", self.state.retained.len().to_string()),
-            (
-                "store/messages/count",
-                self.backlogs().iter().map(|(_, one)| one.messages).sum::<u64>().to_string(),
-            ),
-            ("store/messages/bytes", self.log.used_bytes().to_string()),
-        ] {
-            let message = Message::status(format!("$SYS/broker/{name}"), value, Qos::AtMostOnce);
-            if newcomer.is_some() {
-                self.state.retain(message);
-            } else if self
-                .state
-                .retained
-                .get(&message.topic)
-                .is_none_or(|former| former.payload != message.payload)
-            {
-                self.route_regardless(message, None);
-            }
-        }
     }
 }

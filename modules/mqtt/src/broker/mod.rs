@@ -11,15 +11,18 @@ mod connect;
 mod connection;
 mod deliver;
 mod forward;
+mod link;
 mod metrics;
+mod problems;
 mod publish;
 mod queue;
-mod replay;
+mod retained;
 mod routes;
 mod start;
 mod state;
 mod storage;
 mod subscribe;
+mod system;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -31,16 +34,17 @@ use std::time::Duration;
 use sampan_mqtt_wire::server::{self, Frame, Request, Violation, code};
 use sampan_mqtt_wire::{Packet, kind};
 
-pub use self::bridge::Dial;
 pub use self::connection::ConnectionId;
 use self::connection::{Connection, Phase, Role};
+pub use self::link::Dial;
 use self::metrics::Counters;
+use self::problems::{Incident, Incidents};
 pub use self::routes::is_shared;
 pub use self::start::Resources;
 use self::state::State;
 use crate::access::Access;
-use crate::config::Config;
-use crate::memory::{CONNECTION_BYTES, TLS_BYTES};
+use crate::config::{Config, Protocol};
+use crate::memory::{CONNECTION_BYTES, TLS_BYTES, WEBSOCKET_BYTES};
 use crate::message::QueueId;
 use crate::store::Log;
 
@@ -58,7 +62,7 @@ pub struct Broker {
     storage: storage::Schedule,
     connections: BTreeMap<ConnectionId, Connection>,
     last_connection: u64,
-    bridges: Vec<bridge::Link>,
+    bridges: Vec<link::Link>,
     /// Queues that may have something to send, and those that wait for a window, a socket or their time.
     ready: BTreeSet<QueueId>,
     blocked: BTreeSet<QueueId>,
@@ -74,6 +78,8 @@ pub struct Broker {
     unix_time: u64,
     random: u64,
     counters: Counters,
+    traffic: system::Traffic,
+    incidents: Incidents,
 }
 
 /// Why a connection ends: the reason code for the client, and the explanation for the log.
@@ -117,7 +123,15 @@ impl Broker {
             );
             return None;
         }
-        let bytes = CONNECTION_BYTES + if settings.tls.certificate.is_some() { TLS_BYTES } else { 0 };
+        self.traffic.sockets += 1;
+        let port = settings.port;
+        let mut bytes = CONNECTION_BYTES;
+        if settings.tls.certificate.is_some() {
+            bytes += TLS_BYTES;
+        }
+        if settings.protocol == Protocol::WebSocket {
+            bytes += WEBSOCKET_BYTES;
+        }
         let own = self
             .connections
             .values()
@@ -138,6 +152,13 @@ impl Broker {
             let Some((&idle, _)) = self.connections.iter().find(|(_, other)| is_idle(other)) else {
                 let limit = if is_at_limit { "max_connections" } else { "the container's memory limit" };
                 self.counters.refuse(self.state.now, &peer, &format!("{limit} allows no more connections"));
+                if is_at_limit {
+                    let message =
+                        || format!("listener {port} refuses clients at its limit; raise max_connections");
+                    self.incidents.record(Incident::LimitReached, self.state.now, message);
+                } else {
+                    self.record_memory_limit("connections");
+                }
                 return None;
             };
             self.close(
@@ -169,6 +190,7 @@ impl Broker {
         if connection.phase != Phase::Opening {
             connection.heard_at = self.state.now;
         }
+        self.traffic.received.bytes += received.len() as u64;
         let mut input = std::mem::take(&mut connection.input);
         let mut bytes = received;
         if !input.is_empty() {
@@ -205,9 +227,15 @@ impl Broker {
                     self.skip_oversized(id, &beginning, size)?;
                     continue;
                 }
+                (Err(violation @ Violation(code::PACKET_TOO_LARGE)), _) if phase != Phase::Opening => {
+                    let session = connection.session;
+                    self.record_large_packet(session);
+                    return Err(violation.into());
+                }
                 (Err(violation), _) => return Err(violation.into()),
             };
             _ = bytes.split_off(..frame.size);
+            self.traffic.received.packets += 1;
             match (role, phase, frame.kind) {
                 (Role::Client(listener), Phase::Opening, _) => self.connect(id, listener, frame)?,
                 (Role::Bridge(index), Phase::Opening, _) => {
@@ -235,6 +263,23 @@ impl Broker {
             }
             Request::Disconnect { code, session_expiry } => self.disconnect(id, code, session_expiry),
         }
+    }
+
+    /// The prefix of the topics of a connection, which its client does not see.
+    fn mount_point(&self, role: Role) -> &str {
+        match role {
+            Role::Client(listener) => self.config.listeners.get(listener).map_or("", |own| &own.mount_point),
+            Role::Bridge(_) => "",
+        }
+    }
+
+    /// A client's topic or filter with its listener's mount point.
+    fn mounted(&self, role: Role, name: &str) -> Result<String, Ending> {
+        let mount_point = self.mount_point(role);
+        if mount_point.len() + name.len() > u16::MAX.into() {
+            return Err(Ending::new(code::TOPIC_NAME_INVALID, "a topic is too long for mount_point"));
+        }
+        Ok([mount_point, name].concat())
     }
 
     fn connection(&mut self, id: ConnectionId) -> Result<&mut Connection, Ending> {
@@ -307,7 +352,8 @@ impl Broker {
     /// Notes that the socket has taken the first bytes of the output.
     pub fn sent(&mut self, id: ConnectionId, count: usize) {
         let Some(connection) = self.connections.get_mut(&id).filter(|_| count > 0) else { return };
-        connection.output.drain(..count.min(connection.output.len()));
+        self.traffic.sent.bytes += count as u64;
+        self.traffic.sent.packets += connection.take_output(count);
         connection.output.shrink_to(2 * connection.output.len());
         (connection.wrote_at, self.has_progress) = (self.state.now, true);
     }

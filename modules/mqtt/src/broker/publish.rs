@@ -7,7 +7,9 @@ use sampan_mqtt_wire::{Qos, Version, kind};
 
 use super::connection::Role;
 use super::metrics::Loss;
+use super::problems::Incident;
 use super::queue::{ENTRY_BYTES, Entry};
+use super::retained::Arrival;
 use super::{Broker, ConnectionId, Ending};
 use crate::access::Action;
 use crate::message::{Message, QueueId, Target};
@@ -23,6 +25,9 @@ const PARKED_BYTES: usize = 48 << 10;
 /// Where a message goes.
 #[derive(Default)]
 struct Plan {
+    /// The session that has published it.
+    origin: Option<QueueId>,
+    has_subscribers: bool,
     to_log: Vec<Target>,
     to_memory: Vec<Target>,
     /// The queues that are at a configured limit.
@@ -36,8 +41,8 @@ struct Plan {
 enum Verdict {
     /// It is acknowledged with this reason code.
     Done(u8),
-    /// It is acknowledged after the next commit, or when the deferred messages are delivered.
-    Written,
+    /// The same after the next commit, or when the deferred messages are delivered.
+    Written(u8),
     NoRoom(Message),
 }
 
@@ -45,25 +50,39 @@ impl Broker {
     /// Handles a PUBLISH.
     pub(super) fn publish(&mut self, id: ConnectionId, publish: Publish<'_>) -> Result<(), Ending> {
         self.counters.received += 1;
-        let (packet, Some(topic)) = (publish.id, self.local_topic(id, &publish)?) else {
-            // An empty topic keeps the place of its acknowledgement among the others.
-            return self.take_in(id, Message::status(String::new(), String::new(), publish.qos), publish.id);
+        self.traffic.received.payload_bytes += publish.payload.len() as u64;
+        let packet = publish.id;
+        let (topic, arrival) = match self.connection(id)?.role {
+            role @ Role::Client(listener) => {
+                let topic = self.client_topic(id, listener, &publish)?;
+                (self.mounted(role, &topic)?, Arrival::Publish)
+            }
+            Role::Bridge(index) => match self.incoming_topic(index, &publish) {
+                Some(topic) => {
+                    let arrival = self.judge_arrival(index, &topic, &publish);
+                    (topic, arrival)
+                }
+                None => (String::new(), Arrival::Drop),
+            },
         };
+        if arrival == Arrival::Drop {
+            // An empty topic keeps the place of its acknowledgement among the others.
+            return self.take_in(id, Message::status(String::new(), String::new(), publish.qos), packet);
+        }
         let mut message = Message::received(topic, publish, self.unix_time);
-        message.retain &= self.config.retain_available;
+        message.retain &= self.config.retain_available && arrival == Arrival::Publish;
         self.take_in(id, message, packet)
     }
 
-    /// Checks a PUBLISH against the limits, and returns its topic; `None` if a bridge does not want it.
-    fn local_topic(&mut self, id: ConnectionId, publish: &Publish<'_>) -> Result<Option<String>, Ending> {
+    /// Checks a PUBLISH against the limits, and returns its topic.
+    fn client_topic(
+        &mut self,
+        id: ConnectionId,
+        listener: usize,
+        publish: &Publish<'_>,
+    ) -> Result<String, Ending> {
         let connection = self.connections.get_mut(&id).ok_or_else(Ending::gone)?;
-        let listener = match connection.role {
-            Role::Bridge(index) => {
-                let topic = self.incoming_topic(index, publish);
-                return Ok(topic.filter(|topic| !self.is_replay(index, topic, publish)));
-            }
-            Role::Client(listener) => self.config.listeners.get(listener).ok_or_else(Ending::gone)?,
-        };
+        let listener = self.config.listeners.get(listener).ok_or_else(Ending::gone)?;
         if !publish.subscription_ids.is_empty() {
             return Err(Violation(code::PROTOCOL_ERROR).into());
         }
@@ -76,10 +95,7 @@ impl Broker {
                 "a message is retained, and retain_available is false",
             ));
         }
-        if self.config.max_payload_bytes.is_some_and(|limit| publish.payload.len() > limit) {
-            return Err(Ending::new(code::PACKET_TOO_LARGE, "a message exceeds message_size_limit"));
-        }
-        let Some(alias) = publish.alias else { return Ok(Some(publish.topic.to_owned())) };
+        let Some(alias) = publish.alias else { return Ok(publish.topic.to_owned()) };
         if alias > listener.max_topic_alias {
             return Err(Ending::new(code::TOPIC_ALIAS_INVALID, "a topic alias exceeds max_topic_alias"));
         }
@@ -87,7 +103,7 @@ impl Broker {
             connection.aliases_in.insert(alias, publish.topic.to_owned());
         }
         let unknown = || Ending::new(code::PROTOCOL_ERROR, "a topic alias is unknown");
-        connection.aliases_in.get(&alias).cloned().map(Some).ok_or_else(unknown)
+        connection.aliases_in.get(&alias).cloned().ok_or_else(unknown)
     }
 
     /// Accepts a message, or parks it behind earlier ones that have found no room.
@@ -154,31 +170,30 @@ impl Broker {
         packet: u16,
     ) -> Result<Option<Message>, Ending> {
         let qos = message.qos;
-        let reason = match self.judge(id, message, packet)? {
+        let verdict = match self.judge(id, message, packet)? {
             Verdict::NoRoom(message) => return Ok(Some(message)),
-            Verdict::Written => None,
-            Verdict::Done(reason) => Some(reason),
+            verdict => verdict,
         };
         if qos != Qos::AtMostOnce {
             self.acknowledge(
                 id,
                 if qos == Qos::AtLeastOnce { kind::PUBACK } else { kind::PUBREC },
                 packet,
-                reason,
+                &verdict,
             )?;
         }
         Ok(None)
     }
 
-    /// Without a reason code, the acknowledgement is a success that waits for the records that were appended.
     fn acknowledge(
         &mut self,
         id: ConnectionId,
         kind: u8,
         packet: u16,
-        reason: Option<u8>,
+        verdict: &Verdict,
     ) -> Result<(), Ending> {
-        let must_wait = reason.is_none() && self.log.has_pending();
+        let (Verdict::Done(reason) | Verdict::Written(reason)) = *verdict else { return Ok(()) };
+        let must_wait = matches!(verdict, Verdict::Written(_)) && self.log.has_pending();
         let session = self.connection(id)?.session;
         if must_wait && (self.log.needs_commit() || self.owes_deferred(session)) {
             self.commit_soon();
@@ -186,7 +201,7 @@ impl Broker {
         let connection = self.connection(id)?;
         let version = connection.version;
         let buffer = if must_wait { &mut connection.held } else { connection.responses() };
-        server::acknowledgement(buffer, version, kind, packet, reason.unwrap_or(code::SUCCESS));
+        server::acknowledgement(buffer, version, kind, packet, reason);
         Ok(())
     }
 
@@ -196,7 +211,7 @@ impl Broker {
         let session = self.state.sessions.get(&key).ok_or_else(Ending::gone)?;
         let (is_exactly_once, is_durable) = (message.qos == Qos::ExactlyOnce, session.is_durable());
         if is_exactly_once && session.receipts.contains(&packet) {
-            return Ok(Verdict::Written);
+            return Ok(Verdict::Written(code::SUCCESS));
         }
         if is_exactly_once
             && session.receipts.len()
@@ -209,6 +224,14 @@ impl Broker {
         }
         if message.topic.is_empty() {
             return Ok(Verdict::Done(code::SUCCESS));
+        }
+        if self.config.max_payload_bytes.is_some_and(|limit| message.payload.len() > limit) {
+            self.count_loss(Loss::TooLarge, key, 1);
+            let subject = self.subject(key);
+            let text = || format!("a message of {subject} is dropped for its size; raise message_size_limit");
+            self.incidents.record(Incident::TooLarge, self.state.now, text);
+            // PUBACK and PUBREC have no code for the size. Mosquitto sends that of DISCONNECT, at which Paho fails.
+            return Ok(Verdict::Done(code::QUOTA_EXCEEDED));
         }
         if !self.allows(key, Action::Write, &message.topic) {
             self.count_loss(Loss::Denied, key, 1);
@@ -244,8 +267,14 @@ impl Broker {
         }
         self.state.sequence += 1;
         message.sequence = self.state.sequence;
+        // Mosquitto tells only a message of QoS 1 that nobody has subscribed.
+        let reason = if plan.has_subscribers || is_exactly_once {
+            code::SUCCESS
+        } else {
+            code::NO_MATCHING_SUBSCRIBERS
+        };
         self.carry_out(message, plan, receipt);
-        Ok(if writes { Verdict::Written } else { Verdict::Done(code::SUCCESS) })
+        Ok(if writes { Verdict::Written(reason) } else { Verdict::Done(reason) })
     }
 
     /// Publishes a message whose sender cannot wait: a will, or one of the broker's own.
@@ -282,10 +311,11 @@ impl Broker {
     }
 
     /// One target for each queue, with the highest QoS and all identifiers of its subscriptions.
-    fn targets(&self, message: &Message, origin: Option<QueueId>) -> Vec<Target> {
+    fn targets(&self, message: &Message, plan: &mut Plan) -> Vec<Target> {
         let mut targets = Vec::new();
         self.state.routes.visit(&message.topic, |route| {
-            if !(route.options.no_local && origin == Some(route.queue)) {
+            plan.has_subscribers = true;
+            if !(route.options.no_local && plan.origin == Some(route.queue)) {
                 let qos = if self.config.upgrade_qos {
                     route.options.qos
                 } else {
@@ -316,15 +346,16 @@ impl Broker {
         let retains = message.retain
             && (!message.payload.is_empty() || self.state.retained.contains_key(&message.topic));
         let stores_retained = retains && self.log.keeps_state() && !message.topic.starts_with("$SYS/");
-        let mut plan = Plan { retains, stores_retained, ..Plan::default() };
+        let mut plan = Plan { origin, retains, stores_retained, ..Plan::default() };
         let (max_messages, max_bytes) = (self.config.max_queued_messages, self.config.max_queued_bytes);
-        for target in self.targets(message, origin) {
+        for target in self.targets(message, &mut plan) {
             let Some(queue) = self.state.queues.get(&target.queue) else { continue };
             if !self.allows(target.queue, Action::Read, &message.topic) {
                 continue;
             }
             let (is_reliable, is_online) = (target.qos != Qos::AtMostOnce, self.is_online(target.queue));
-            if !is_reliable && !is_online && !self.config.queue_qos0 {
+            let is_kept = is_reliable || self.config.queue_qos0;
+            if !is_kept && !is_online && !(retains && self.must_queue_change(target.queue, message)) {
                 continue;
             }
             let backlog = || self.log.backlog(target.queue);
@@ -334,7 +365,11 @@ impl Broker {
             }) || max_bytes
                 .is_some_and(|limit| backlog().bytes + queue.waiting_bytes() as u64 >= limit);
             // A queue with messages in the log keeps their order by adding to them.
-            let follows_backlog = || (is_reliable || self.config.queue_qos0) && backlog().messages > 0;
+            let follows_backlog = || {
+                // A bridge's older messages would otherwise arrive after the state that has replaced them.
+                let is_state = retains && self.bridges.iter().any(|link| link.session == target.queue);
+                (is_kept && backlog().messages > 0) || (is_state && self.log.has_unread(target.queue))
+            };
             if is_at_limit && (is_reliable || !is_online) {
                 plan.overflowing.push(target.queue);
             } else if (queue.is_durable && (is_reliable || !is_online)) || follows_backlog() {
@@ -346,7 +381,7 @@ impl Broker {
         plan
     }
 
-    fn is_online(&self, id: QueueId) -> bool {
+    pub(super) fn is_online(&self, id: QueueId) -> bool {
         let is_connected =
             |id| self.state.sessions.get(id).is_some_and(|session| session.connection.is_some());
         is_connected(&id)
@@ -373,6 +408,7 @@ impl Broker {
             if targets.is_empty() { self.commit_later() } else { self.commit_soon() }
         }
         if plan.retains {
+            self.note_retained(&message, plan.origin, &plan.to_log);
             self.state.retain(message.duplicate());
         }
         let message = Rc::new(message);
@@ -400,11 +436,11 @@ impl Broker {
             }
         }
         // After PUBCOMP the client may use the identifier again, so a restart must not bring the receipt back.
-        let reason = match index {
-            _ if is_durable && self.log.has_pending() => None,
-            Some(_) => Some(code::SUCCESS),
-            None => Some(code::PACKET_ID_NOT_FOUND),
+        let verdict = match index {
+            _ if is_durable && self.log.has_pending() => Verdict::Written(code::SUCCESS),
+            Some(_) => Verdict::Done(code::SUCCESS),
+            None => Verdict::Done(code::PACKET_ID_NOT_FOUND),
         };
-        self.acknowledge(id, kind::PUBCOMP, packet, reason)
+        self.acknowledge(id, kind::PUBCOMP, packet, &verdict)
     }
 }

@@ -38,6 +38,12 @@ pub fn plain(filter: &str) -> Option<&str> {
     Some(rest).filter(|rest| topic::is_filter(rest) && !is_shared(rest))
 }
 
+/// A filter as its prefix of a shared subscription, if it has one, and the rest.
+pub fn split(filter: &str) -> (&str, &str) {
+    let rest = plain(filter).unwrap_or(filter);
+    (filter.strip_suffix(rest).unwrap_or_default(), rest)
+}
+
 impl Routes {
     fn index<'a>(&mut self, filter: &'a str) -> (&mut BTreeMap<String, Vec<Route>>, &'a str) {
         match filter.split_once(['+', '#']) {

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use sampan_mqtt_wire::server::{Options, RetainHandling, code};
 
-use super::bridge::Link;
 use super::connection::{Phase, Role};
-use super::queue::{Replay, Source};
+use super::link::Link;
+use super::queue::Source;
 use super::state::{FOR_EVER, State, bridge_session_name};
 use super::{Broker, Ending};
 use crate::access::Access;
-use crate::config::{Bridge, Config, Listener};
+use crate::config::{Bridge, Config};
 use crate::memory::Memory;
 use crate::message::QueueId;
 use crate::store::{Disk, Lifetime, Log, Record, SessionRecord, Stage};
@@ -56,12 +56,16 @@ impl Broker {
             output_bytes: 0,
             timer: Some(Duration::ZERO),
             retry: None,
-            system_topics_at: None,
+            // A stored session or a bridge may subscribe to them.
+            system_topics_at: Some(Duration::ZERO),
             unix_time: 0,
             random,
             counters: super::Counters::default(),
+            traffic: Default::default(),
+            incidents: Default::default(),
         };
         broker.restore()?;
+        broker.restore_changes();
         Ok(broker)
     }
 
@@ -132,18 +136,11 @@ impl Broker {
             }
             return;
         };
-        for rule in outgoing.iter().rev() {
+        for rule in outgoing {
             let retain_handling = RetainHandling::IfNew;
             let options =
                 Options { qos: rule.qos, no_local: true, retain_as_published: true, retain_handling };
             self.state.subscribe(id, &rule.filter, (options, None), 0);
-            if let Some(queue) = self.state.queues.get_mut(&id).filter(|_| is_new) {
-                queue.replays.push_front(Replay {
-                    filter: rule.filter.clone(),
-                    sequence: self.state.sequence,
-                    after: None,
-                });
-            }
         }
         if let Some(session) = self.state.sessions.get(&id).filter(|_| is_new) {
             self.log.append(&session.record(self.state.now));
@@ -159,13 +156,10 @@ impl Broker {
         mixed ^ mixed >> 31
     }
 
-    /// Lets `update` change each listener's rules. Clients whose password has changed or is gone are disconnected.
-    pub fn update_access(&mut self, mut update: impl FnMut(&Listener, &mut Access)) {
-        self.config
-            .listeners
-            .iter()
-            .zip(&mut self.access)
-            .for_each(|(listener, access)| update(listener, access));
+    /// Replaces each listener's rules. Clients whose password has changed or is gone are disconnected.
+    pub fn set_access(&mut self, access: Vec<Access>) {
+        let has_new_acl = self.access.iter().zip(&access).any(|(former, present)| former.acl != present.acl);
+        self.access = access;
         let revoked = self.connections.iter().filter(|(_, connection)| {
             let Role::Client(listener) = connection.role else { return false };
             let user =
@@ -180,7 +174,23 @@ impl Broker {
                 Ending::new(code::NOT_AUTHORIZED, "its password has changed, or its user is removed"),
             );
         }
+        // After a restart they would subscribe again, and might succeed.
+        let denied = self.connections.iter().filter(|(_, connection)| connection.was_denied && has_new_acl);
+        for id in denied.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.close(
+                id,
+                Ending::new(code::SERVER_UNAVAILABLE, "the ACL that refused its subscription has changed"),
+            );
+        }
         self.has_progress = true;
+    }
+
+    /// Disconnects a listener's clients, so that their certificates are checked again.
+    pub fn reconnect_clients(&mut self, listener: usize) {
+        let own = self.connections.iter().filter(|(_, connection)| connection.role == Role::Client(listener));
+        for id in own.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.close(id, Ending::new(code::SERVER_UNAVAILABLE, "cafile has changed"));
+        }
     }
 
     /// Ends all connections, and stores the progress. The shell then writes the last output.
@@ -189,6 +199,10 @@ impl Broker {
         let open = self.connections.iter().filter(|(_, connection)| connection.phase != Phase::Closed);
         for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.close(id, Ending::new(code::SERVER_SHUTTING_DOWN, "the broker stops"));
+        }
+        // Their delays would not outlive the broker.
+        for id in self.state.sessions.keys().copied().collect::<Vec<_>>() {
+            self.publish_will(id);
         }
         let away = self.state.sessions.values().filter(|session| session.away(self.state.now).as_secs() > 0);
         let records: Vec<Record<'_>> = away.map(|session| session.record(self.state.now)).collect();

@@ -7,6 +7,7 @@ use sampan_mqtt_wire::Qos;
 
 use super::connection::Phase;
 use super::metrics::Loss;
+use super::problems::Incident;
 use super::queue::Source;
 use super::state::{Session, rejected_session_name};
 use super::{Broker, earliest};
@@ -241,6 +242,7 @@ impl Broker {
         }
         let has_room = self.log.has_room(message.size(), targets);
         if !has_room && self.log.is_writable() {
+            self.incidents.is_log_full = true;
             self.counters.report_disk(
                 self.state.now,
                 "the log is full, so new messages for long queues are held back",
@@ -312,6 +314,13 @@ impl Broker {
                 "ending the session of {kind} {name:?}: it was away for longer than sampan_abandoned_after, and {why}"
             );
             self.counters.abandoned += 1;
+            let queues = self.state.sessions.get(&id).into_iter().flat_map(Session::groups).chain([id]);
+            if queues.map(|queue| self.log.backlog(queue).messages).sum::<u64>() > 0 {
+                let subject = self.subject(id);
+                self.incidents.record(Incident::SessionAbandoned, self.state.now, || {
+                    format!("the session of {subject} has ended with its messages, because {why}; raise sampan_abandoned_after to keep it longer")
+                });
+            }
             self.end_session(id);
         }
     }

@@ -1,7 +1,7 @@
 //! Handles SUBSCRIBE and UNSUBSCRIBE.
 
 use sampan_mqtt_wire::server::{self, RetainHandling, Subscription, Violation, code};
-use sampan_mqtt_wire::{Qos, kind};
+use sampan_mqtt_wire::{Qos, kind, topic};
 
 use super::queue::Replay;
 use super::state::subscription_bytes;
@@ -22,6 +22,7 @@ impl Broker {
             (connection.session, connection.max_qos, connection.is_remote_bridge);
         let mut results = Vec::new();
         for &Subscription { filter, mut options, id: subscription_id } in all {
+            let filter = &self.mounted_filter(id, filter)?;
             let is_shared = routes::is_shared(filter);
             if is_shared && options.no_local {
                 return Err(Violation(code::PROTOCOL_ERROR).into());
@@ -37,11 +38,29 @@ impl Broker {
                     let subject =
                         format!("subscription {filter:?} of client {:?}", self.state.describe(session).1);
                     self.counters.refuse_subscription(self.state.now, &subject, &why);
+                    self.connection(id)?.was_denied |= reason == code::NOT_AUTHORIZED;
+                    if reason == code::QUOTA_EXCEEDED {
+                        self.record_memory_limit("subscriptions");
+                    }
                     reason
                 }
             });
         }
         self.respond(id, kind::SUBACK, packet, &results)
+    }
+
+    /// A client's filter with its listener's mount point. As in Mosquitto, an invalid one ends the connection.
+    fn mounted_filter(&mut self, id: ConnectionId, filter: &str) -> Result<String, Ending> {
+        if !topic::is_filter(filter) {
+            return Err(Ending::new(code::MALFORMED_PACKET, "a topic filter is invalid"));
+        }
+        let role = self.connection(id)?.role;
+        let (group, rest) = routes::split(filter);
+        let mounted = format!("{group}{}", self.mounted(role, rest)?);
+        if mounted.len() > u16::MAX.into() {
+            return Err(Ending::new(code::TOPIC_FILTER_INVALID, "a filter is too long for mount_point"));
+        }
+        Ok(mounted)
     }
 
     fn check_subscription(
@@ -101,8 +120,8 @@ impl Broker {
             self.log.append(&Record::Subscribe { session: key, filter, options, id });
             self.note_change(key);
         }
-        if filter.starts_with("$SYS/") && self.system_topics_at.is_none() {
-            self.publish_system_topics(Some(key));
+        if routes::split(filter).1.starts_with("$SYS/") && self.system_topics_at.is_none() {
+            self.retain_system_topics();
         }
         let wants_retained = match options.retain_handling {
             RetainHandling::Always => true,
@@ -132,6 +151,7 @@ impl Broker {
         let (session, mut results) = (self.connection(id)?.session, Vec::new());
         let is_durable = self.state.sessions.get(&session).is_some_and(|session| session.is_durable());
         for filter in filters {
+            let filter = &self.mounted_filter(id, filter)?;
             let existed = self.remove_subscription(session, filter);
             if existed && is_durable {
                 self.log.append(&Record::Unsubscribe { session, filter });

@@ -45,7 +45,7 @@ impl Broker {
             self.check_bridge(index);
         }
         match self.system_topics_at {
-            Some(time) if time <= now => self.publish_system_topics(None),
+            Some(time) if time <= now => self.publish_system_topics(),
             Some(time) => earliest(&mut self.timer, time),
             None => {}
         }
@@ -73,6 +73,7 @@ impl Broker {
                 break;
             };
             self.evict(id, "the memory for buffers is full, and it holds the most");
+            self.record_memory_limit("buffers for its clients");
         }
         self.output_bytes = self.connections.values().map(|connection| connection.output.len()).sum();
         if self.output_bytes < limit / 4 {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use sampan_mqtt_delivery::sender::Policy;
 use sampan_mqtt_wire::{Qos, Version, topic};
 
-use super::parse::Outcome;
+use super::parse::{OLD_TLS, Outcome};
 use super::values::{self, Parsed, choice, flag, limit, path, seconds, string};
+use crate::access::overlaps;
 use crate::text;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -17,7 +18,11 @@ pub struct Bridge {
     pub addresses: Vec<(String, u16)>,
     pub outgoing: Vec<Rule>,
     pub incoming: Vec<Rule>,
+    /// Whether all addresses are equal. Otherwise the bridge returns to the first when it can.
+    pub round_robin: bool,
     pub version: Version,
+    /// Whether it calls itself a client of MQTT 3.1, which otherwise is like 3.1.1.
+    pub is_mqtt_31: bool,
     pub client_id: Option<String>,
     pub user: Option<String>,
     pub password: Option<String>,
@@ -49,6 +54,7 @@ pub struct BridgeTls {
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub alpn: Option<String>,
+    pub(super) is_insecure: bool,
     /// Whether another option asks for TLS.
     is_expected: bool,
 }
@@ -74,9 +80,10 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// The topic on the other side, by the first rule that selects it.
+    /// The topic on the other side, by the first rule that selects it. As in Mosquitto, rules with a prefix come first.
     pub fn map(rules: &[Self], name: &str) -> Option<String> {
-        let rule = rules.iter().find(|rule| topic::matches(&rule.filter, name))?;
+        let selecting = rules.iter().filter(|rule| topic::matches(&rule.filter, name));
+        let rule = selecting.min_by_key(|rule| rule.from_prefix.is_empty() && rule.to_prefix.is_empty())?;
         // The filter `a/#` also selects `a`, which lacks the end of the prefix `a/`.
         let mapped = match name.strip_prefix(&rule.from_prefix) {
             Some(rest) => format!("{}{rest}", rule.to_prefix),
@@ -84,11 +91,21 @@ impl Rule {
         };
         Some(mapped).filter(|mapped| !mapped.is_empty() && mapped.len() <= u16::MAX.into())
     }
+
+    /// The filter on the side to which messages go.
+    fn target_filter(&self) -> String {
+        format!("{}{}", self.to_prefix, self.filter.strip_prefix(&self.from_prefix).unwrap_or_default())
+    }
 }
 
 impl BridgeTls {
     pub fn is_on(&self) -> bool {
         self.system_cas || self.ca.is_some()
+    }
+
+    /// Whether the remote broker's certificate may have any name.
+    pub fn accepts_any_name(&self) -> bool {
+        self.is_insecure && self.ca.is_some()
     }
 }
 
@@ -99,7 +116,9 @@ impl Bridge {
             addresses: Vec::new(),
             outgoing: Vec::new(),
             incoming: Vec::new(),
+            round_robin: false,
             version: Version::V311,
+            is_mqtt_31: false,
             client_id: None,
             user: None,
             password: None,
@@ -129,6 +148,16 @@ impl Bridge {
         self.notification_topic.clone().unwrap_or_else(default)
     }
 
+    /// Whether a local topic, or one of a filter, is both sent and received.
+    pub fn is_two_way(&self, filter: &str) -> bool {
+        self.outgoing.iter().any(|rule| overlaps(&rule.filter, filter))
+            && self.incoming.iter().any(|rule| overlaps(&rule.target_filter(), filter))
+    }
+
+    pub fn has_two_way_topics(&self) -> bool {
+        self.outgoing.iter().any(|rule| self.is_two_way(&rule.filter))
+    }
+
     pub fn notifies_remotely(&self) -> bool {
         self.notifications == Notifications::Both
             || (self.notifications == Notifications::Default && self.notification_topic.is_some())
@@ -141,7 +170,18 @@ impl Bridge {
             }
             "topic" => self.add_topic(value)?,
             "bridge_protocol_version" => {
-                self.version = choice(value, &[("mqttv311", Version::V311), ("mqttv50", Version::V5)])?;
+                let versions =
+                    [("mqttv31", Version::V311), ("mqttv311", Version::V311), ("mqttv50", Version::V5)];
+                self.version = choice(value, &versions)?;
+                self.is_mqtt_31 = values::word(value) == "mqttv31";
+            }
+            "round_robin" => self.round_robin = flag(value)?,
+            "bridge_attempt_unsubscribe" if flag(value)? => {
+                return Ok(Outcome::Ignored("messages that no line `topic` selects are dropped"));
+            }
+            "bridge_attempt_unsubscribe" => {}
+            "local_username" | "local_password" => {
+                return Ok(Outcome::Ignored("the ACL does not apply to bridges"));
             }
             "remote_clientid" | "clientid" => self.client_id = Some(from_environment(value)?),
             "remote_username" | "username" => self.user = Some(from_environment(value)?),
@@ -195,13 +235,9 @@ impl Bridge {
             "bridge_certfile" => tls.certificate = Some(path(value)?),
             "bridge_keyfile" => tls.key = Some(path(value)?),
             "bridge_alpn" => tls.alpn = Some(string(value)?),
-            "bridge_tls_version" if value == "tlsv1.2" => tls.is_expected = true,
-            "bridge_insecure" if flag(value)? => {
-                return Ok(Outcome::Ignored(
-                    "the certificate must have the name or address of the remote broker",
-                ));
-            }
-            "bridge_insecure" | "bridge_require_ocsp" if !flag(value)? => {}
+            "bridge_tls_version" if value == "tlsv1.2" || OLD_TLS.contains(&value) => tls.is_expected = true,
+            "bridge_insecure" => tls.is_insecure = flag(value)?,
+            "bridge_require_ocsp" if !flag(value)? => {}
             _ => return Ok(Outcome::Unknown),
         }
         Ok(Outcome::Applied)
@@ -242,7 +278,8 @@ impl Bridge {
             "the option topic is missing"
         } else if tls.certificate.is_some() != tls.key.is_some() {
             "bridge_certfile and bridge_keyfile need each other"
-        } else if !tls.is_on() && *tls != BridgeTls::default() {
+        } else if !tls.is_on() && *tls != (BridgeTls { is_insecure: tls.is_insecure, ..BridgeTls::default() })
+        {
             "TLS needs bridge_cafile, or bridge_tls_use_os_certs true"
         } else if self.password.is_some() && self.user.is_none() {
             "remote_password needs remote_username"

@@ -61,6 +61,9 @@ pub struct Listener {
     pub port: u16,
     /// The addresses; none means all.
     pub addresses: Vec<IpAddr>,
+    pub protocol: Protocol,
+    /// The prefix of all its clients' topics, which they do not see.
+    pub mount_point: String,
     pub max_connections: Option<usize>,
     pub max_qos: Qos,
     pub max_topic_alias: u16,
@@ -69,11 +72,19 @@ pub struct Listener {
     pub security: Security,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    Mqtt,
+    WebSocket,
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListenerTls {
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub ca: Option<PathBuf>,
+    /// Whether `capath` is set, whose directory is not read.
+    pub has_ca_directory: bool,
     pub require_certificate: bool,
     pub use_identity_as_username: bool,
     pub tls13_only: bool,
@@ -89,6 +100,8 @@ pub struct Security {
     pub acl_file: Option<PathBuf>,
     pub client_id_prefix: String,
     pub refuse_empty_client_id: bool,
+    /// The beginning of the client IDs that the broker assigns.
+    pub auto_id_prefix: Option<String>,
 }
 
 impl Default for Config {
@@ -121,21 +134,13 @@ impl Default for Config {
     }
 }
 
-impl Config {
-    /// The files that the listeners need.
-    pub fn listener_files(&self) -> impl Iterator<Item = &PathBuf> {
-        let files = self.listeners.iter().flat_map(|Listener { tls, security, .. }| {
-            [&security.password_file, &security.acl_file, &tls.certificate, &tls.key, &tls.ca]
-        });
-        files.flatten()
-    }
-}
-
 impl Listener {
     fn new(port: u16) -> Self {
         Self {
             port,
             addresses: Vec::new(),
+            protocol: Protocol::Mqtt,
+            mount_point: String::new(),
             max_connections: None,
             max_qos: Qos::ExactlyOnce,
             max_topic_alias: 10,

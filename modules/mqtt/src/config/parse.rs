@@ -1,16 +1,19 @@
 //! Applies the lines of `mosquitto.conf` one by one, and checks the whole at the end.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sampan_mqtt_wire::Qos;
 
 use super::values::{self, Parsed, choice, flag, limit, number, path};
-use super::{Bridge, Config, Listener, Security, WhenFull};
+use super::{Bridge, Config, Listener, Protocol, Security, WhenFull};
+use crate::files::Files;
 use crate::text;
 
 const DEFAULT_PORT: u16 = 1883;
 const TLS_PORTS: [u16; 2] = [8883, 443];
+pub(super) const OLD_TLS: [&str; 2] = ["tlsv1", "tlsv1.1"];
 const MIN_LOG_BYTES: u64 = 256 << 10;
 const MAX_INCLUDE_DEPTH: usize = 4;
 
@@ -20,13 +23,12 @@ pub struct Parser {
     /// Takes the options before the first `listener`.
     default_listener: Listener,
     has_default_listener: bool,
-    /// The ports of the listeners for WebSocket, which are left out.
-    skipped_ports: Vec<u16>,
     per_listener_settings: bool,
     security: Security,
-    /// The files and directories that were read.
-    pub sources: Vec<PathBuf>,
+    pub files: Files,
     pub warnings: Vec<String>,
+    /// The mistakes that cost service, with which the broker runs nevertheless.
+    pub faults: Vec<String>,
 }
 
 /// What became of an option.
@@ -42,17 +44,21 @@ impl Parser {
             config: Config::default(),
             default_listener: Listener::new(DEFAULT_PORT),
             has_default_listener: false,
-            skipped_ports: Vec::new(),
             per_listener_settings: false,
             security: Security::default(),
-            sources: Vec::new(),
+            files: Files::default(),
+            faults: Vec::new(),
             warnings: Vec::new(),
         }
     }
 
     pub fn read(&mut self, file: &Path, depth: usize) -> Parsed<()> {
-        self.sources.push(file.to_owned());
-        self.parse(&file.display().to_string(), &text::read(file)?, depth)
+        let content = self.files.text(file)?;
+        self.parse(&file.display().to_string(), &content, depth)
+    }
+
+    pub fn persistence_location(&self) -> &Path {
+        &self.config.persistence_location
     }
 
     pub fn parse(&mut self, file: &str, content: &str, depth: usize) -> Parsed<()> {
@@ -83,13 +89,7 @@ impl Parser {
         if depth >= MAX_INCLUDE_DEPTH {
             return Err(format!("directories are included more than {MAX_INCLUDE_DEPTH} levels deep"));
         }
-        self.sources.push(path(directory)?);
-        let entries =
-            std::fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
-        let mut files: Vec<PathBuf> =
-            entries.map_err(|error| format!("failed to read {directory}: {error}"))?;
-        files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));
-        files.sort();
+        let files = self.files.configurations_in(&path(directory)?)?;
         files.iter().try_for_each(|file| self.read(file, depth + 1))?;
         Ok(Outcome::Applied)
     }
@@ -138,6 +138,7 @@ impl Parser {
                 );
             }
             "check_retain_source" => {}
+            "allow_duplicate_messages" if !flag(value)? => {}
             "allow_duplicate_messages" => return Ok(Outcome::Ignored("a client gets each message once")),
             _ => return Ok(Outcome::Unknown),
         }
@@ -147,7 +148,7 @@ impl Parser {
     fn storage(&mut self, name: &str, value: &str) -> Parsed<Outcome> {
         let config = &mut self.config;
         match name {
-            "persistence" => config.persistence = Some(flag(value)?),
+            "persistence" | "retained_persistence" => config.persistence = Some(flag(value)?),
             "persistence_location" => config.persistence_location = path(value)?,
             "persistent_client_expiration" => config.session_expiry = values::period(value)?,
             "sampan_log_size" if values::bytes(value)? < MIN_LOG_BYTES => {
@@ -191,11 +192,16 @@ impl Parser {
                 (self.default_listener.addresses, self.has_default_listener) =
                     (values::addresses(value)?, true);
             }
-            "protocol" if choice(value, &[("mqtt", false), ("websockets", true)])? => {
-                self.skipped_ports.push(listener.port);
-                return Ok(Outcome::Ignored("WebSocket is not supported, so this listener is not opened"));
+            "protocol" => {
+                listener.protocol =
+                    choice(value, &[("mqtt", Protocol::Mqtt), ("websockets", Protocol::WebSocket)])?;
             }
-            "protocol" => {}
+            "mount_point" if !sampan_mqtt_wire::topic::is_name(value) || value.starts_with('$') => {
+                return Err(format!(
+                    "invalid value {value:?}: expected a prefix of topics without +, # or $"
+                ));
+            }
+            "mount_point" => value.clone_into(&mut listener.mount_point),
             "socket_domain" if listener.addresses.is_empty() => {
                 listener.addresses =
                     values::addresses(choice(value, &[("ipv4", "0.0.0.0"), ("ipv6", "::")])?)?;
@@ -210,6 +216,14 @@ impl Parser {
             "require_certificate" => listener.tls.require_certificate = flag(value)?,
             "use_identity_as_username" => listener.tls.use_identity_as_username = flag(value)?,
             "use_subject_as_username" if !flag(value)? => {}
+            "capath" => {
+                listener.tls.has_ca_directory = true;
+                return Ok(Outcome::Ignored("the CAs of clients are read from cafile"));
+            }
+            "dhparamfile" => return Ok(Outcome::Ignored("keys are exchanged only with elliptic curves")),
+            "tls_version" if OLD_TLS.contains(&values::word(value)) => {
+                return Ok(Outcome::Ignored("the lowest version is TLS 1.2"));
+            }
             "tls_version" => {
                 listener.tls.tls13_only = choice(value, &[("tlsv1.2", false), ("tlsv1.3", true)])?
             }
@@ -237,6 +251,7 @@ impl Parser {
             "password_file" => once(&mut security.password_file)?,
             "acl_file" => once(&mut security.acl_file)?,
             "clientid_prefixes" => security.client_id_prefix = values::string(value)?,
+            "auto_id_prefix" => security.auto_id_prefix = Some(values::string(value)?),
             "allow_zero_length_clientid" => security.refuse_empty_client_id = !flag(value)?,
             _ => return Ok(Outcome::Unknown),
         }
@@ -274,10 +289,7 @@ impl Parser {
                 "options of a listener, such as certfile, stand before the first line `listener`".to_owned()
             );
         }
-        config.listeners.retain(|listener| !self.skipped_ports.contains(&listener.port));
-        if config.listeners.is_empty() {
-            return Err("there is no listener for MQTT over TCP".to_owned());
-        }
+        check_ports(&config)?;
         for listener in &mut config.listeners {
             self.inherit(&mut listener.security, login);
             if is_implicit && listener.security.login.is_none() {
@@ -292,6 +304,12 @@ impl Parser {
             self.check(listener).map_err(|why| format!("listener {}: {why}", listener.port))?;
         }
         for bridge in &config.bridges {
+            if bridge.tls.is_insecure && !bridge.tls.accepts_any_name() {
+                self.warnings.push(format!(
+                    "connection {}: bridge_insecure is ignored without bridge_cafile, because a public CA signs for everybody",
+                    bridge.name
+                ));
+            }
             bridge.check().map_err(|why| format!("connection {}: {why}", bridge.name))?;
             for (host, port) in
                 bridge.addresses.iter().filter(|(_, port)| !bridge.tls.is_on() && TLS_PORTS.contains(port))
@@ -328,6 +346,7 @@ impl Parser {
         if self.per_listener_settings {
             own.password_file = own.password_file.take().or(general.password_file);
             own.acl_file = own.acl_file.take().or(general.acl_file);
+            own.auto_id_prefix = own.auto_id_prefix.take().or(general.auto_id_prefix);
             own.refuse_empty_client_id |= general.refuse_empty_client_id;
             if own.client_id_prefix.is_empty() {
                 own.client_id_prefix = general.client_id_prefix;
@@ -344,6 +363,9 @@ impl Parser {
         if !has_tls && *tls != super::ListenerTls::default() {
             return Err("TLS needs both certfile and keyfile".to_owned());
         }
+        if tls.require_certificate && tls.has_ca_directory && tls.ca.is_none() {
+            return Err("capath is not supported: put the CAs into one file, and set cafile".to_owned());
+        }
         if tls.require_certificate && tls.ca.is_none() {
             return Err("require_certificate needs cafile".to_owned());
         }
@@ -354,11 +376,33 @@ impl Parser {
             security.password_file.is_some() || security.login.is_some() || tls.use_identity_as_username;
         if !has_users && security.allow_anonymous != Some(true) {
             let cure = "set password_file, or allow_anonymous true";
-            self.warnings.push(format!("listener {port}: no client can connect: {cure}"));
+            self.faults.push(format!("listener {port}: no client can connect: {cure}"));
         } else if !has_users && security.acl_file.is_some() {
             let effect = "without password_file, all clients are anonymous to acl_file";
             self.warnings.push(format!("listener {port}: {effect}"));
         }
         Ok(())
     }
+}
+
+/// Finds two listeners on one port before the running broker is stopped for them.
+fn check_ports(config: &Config) -> Parsed<()> {
+    let clash = |one: &IpAddr, other: &IpAddr| {
+        one == other || (one.is_unspecified() && one.is_ipv4() == other.is_ipv4())
+    };
+    for (index, one) in config.listeners.iter().enumerate() {
+        let mut earlier = config.listeners.iter().take(index).filter(|other| other.port == one.port);
+        let is_taken = earlier.any(|other| {
+            one.addresses.is_empty()
+                || other.addresses.is_empty()
+                || one.addresses.iter().any(|a| other.addresses.iter().any(|b| clash(a, b) || clash(b, a)))
+        });
+        if is_taken || config.metrics_port == Some(one.port) {
+            return Err(format!(
+                "listener {}: another listener, or sampan_metrics_port, has that port",
+                one.port
+            ));
+        }
+    }
+    Ok(())
 }

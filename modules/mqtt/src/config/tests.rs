@@ -24,13 +24,14 @@ fn a_restriction_that_would_not_hold_is_refused() {
         ("acl_fil a", "may restrict access"),
         ("pasword_file a", "may restrict access"),
         ("listener 1883\ncrlfile a", "may restrict access"),
-        ("listener 1883\nmount_point a/", "may restrict access"),
+        ("listener 1883\nwebsockets_origin a", "may restrict access"),
+        ("listener 1\ncertfile a\nkeyfile b\ncapath c\nrequire_certificate true", "set cafile"),
+        ("listener 1883\nlistener 1883 10.0.0.1", "has that port"),
         ("listener 1883\naccept_protocol_versions 5", "may restrict access"),
         ("per_listener_setting true", "may restrict access"),
         ("use_username_as_client_id true", "may restrict access"),
         ("clientid_prefix a", "may restrict access"),
         ("include conf.d", "may restrict access"),
-        ("connection a\nlocal_username b", "may restrict access"),
         ("certfile a\nkeyfile b\nlistener 8883", "before the first"),
         ("listener 8883\ncafile a\nrequire_certificate true", "needs both certfile and keyfile"),
         ("listener 1\nallow_anonymous false\nlistener 2\nallow_anonymous true", "per_listener_settings"),
@@ -45,10 +46,11 @@ fn a_restriction_that_would_not_hold_is_refused() {
 
 #[test]
 fn other_options_warn_by_name() {
-    let text = "listener 1883\nallow_anonymous true\npid_file x\nlistener 9001\nprotocol websockets";
+    let text =
+        "listener 1883\nallow_anonymous true\npid_file x\nlistener 9001\nprotocol websockets\nhttp_dir www";
     let (config, warnings) = parse(text).unwrap();
-    assert_eq!(config.listeners.len(), 1);
-    assert!(matches!(&warnings[..], [a, b] if a.contains(":3: pid_file") && b.contains("WebSocket")));
+    assert_eq!(config.listeners[1].protocol, Protocol::WebSocket);
+    assert!(matches!(&warnings[..], [a, b] if a.contains(":3: pid_file") && b.contains(":6: http_dir")));
 }
 
 #[test]
@@ -106,5 +108,24 @@ fn a_bridge_to_a_port_for_tls_warns_if_it_has_none() {
         let (_, warnings) = parse(&format!("connection a\ntopic # out 1\naddress b:{rest}")).unwrap();
         let is_it = |warning: &String| warning.starts_with("connection a:") && warning.contains("plain text");
         assert_eq!(warnings.iter().any(is_it), warns, "{rest}");
+    }
+}
+
+#[test]
+fn a_rule_with_a_prefix_wins_over_an_earlier_one_without() {
+    let bridge =
+        parse("connection c\naddress h\ntopic # out 1\ntopic a/# out 1 \"\" r/").unwrap().0.bridges.remove(0);
+    assert_eq!(Rule::map(&bridge.outgoing, "a/1").unwrap(), "r/a/1");
+    assert_eq!(Rule::map(&bridge.outgoing, "b/1").unwrap(), "b/1");
+}
+
+#[test]
+fn bridge_insecure_needs_an_own_ca() {
+    for (trust, accepts) in [("bridge_cafile c", true), ("bridge_tls_use_os_certs true", false), ("", false)]
+    {
+        let text = format!("connection c\naddress h\ntopic # out 1\nbridge_insecure true\n{trust}");
+        let (config, warnings) = parse(&text).unwrap();
+        assert_eq!(config.bridges[0].tls.accepts_any_name(), accepts);
+        assert_eq!(warnings.iter().any(|warning| warning.contains("bridge_insecure")), !accepts);
     }
 }

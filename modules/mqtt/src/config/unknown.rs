@@ -1,7 +1,7 @@
 //! Decides which unknown options must not be ignored.
 
 /// An unknown option whose name contains one of these restricts access, or is a misspelling of one that does.
-const RESTRICTING: [&str; 29] = [
+const RESTRICTING: [&str; 30] = [
     "accept",
     "acl",
     "allow",
@@ -22,6 +22,7 @@ const RESTRICTING: [&str; 29] = [
     "listen",
     "mount",
     "ocsp",
+    "origin",
     "pas",
     "plugin",
     "psk",
@@ -48,8 +49,7 @@ const TLS: [&str; 11] = [
     "bridge_alpn",
 ];
 /// Mosquitto's options that begin with `bridge`, are not supported, and have nothing to do with TLS.
-const HARMLESS: [&str; 8] = [
-    "bridge_attempt_unsubscribe",
+const HARMLESS: [&str; 7] = [
     "bridge_fatal_sub_errors",
     "bridge_max_topic_alias",
     "bridge_receive_maximum",

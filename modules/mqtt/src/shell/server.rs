@@ -5,18 +5,21 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use sampan_guest::net::{Pollable, TlsAcceptor, TlsSession};
+use sampan_guest::net::{Pollable, TlsSession};
 use sampan_guest::shutdown;
 use wasip2::clocks::{monotonic_clock, wall_clock};
 
+use super::edits::Edits;
 use super::scrape::Scrape;
-use super::settings::{Settings, Source, Watch, bridge_tls};
 use super::socket::{Connecting, Listener, MAX_WRITE_BYTES, Socket};
 use crate::broker::{Broker, ConnectionId, Dial};
-use crate::config::Config;
+use crate::config::{Config, Protocol};
+use crate::settings::{BridgeTls, ListenerTls, Settings};
+use crate::websocket::WebSocket;
 
-/// Files are looked at before a round if that was last done longer ago. An idle broker has nothing to decide with them.
-const FILE_CHECK: Duration = Duration::from_secs(2);
+/// How often files and problems are looked at while something happens, and otherwise.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const ACCEPTS_PER_ROUND: usize = 32;
 const MAX_SCRAPES: usize = 4;
@@ -35,15 +38,17 @@ pub enum Stop {
     Reconfigured(Box<Settings>),
 }
 
-pub struct Server<'a> {
-    source: &'a Source,
+pub struct Server {
     config: Config,
     broker: Broker,
     /// The index of each listener in the configuration; `None` for that of the metrics.
     listeners: Vec<(Listener, Option<usize>)>,
-    acceptors: Vec<Option<TlsAcceptor>>,
+    listener_tls: Vec<Option<ListenerTls>>,
+    bridge_tls: Vec<Option<BridgeTls>>,
     sockets: BTreeMap<ConnectionId, Socket>,
     connecting: BTreeMap<ConnectionId, (Connecting, Option<TlsSession>)>,
+    /// The attempts to reach the first addresses of bridges that use another, by the index of the bridge.
+    probes: BTreeMap<usize, Connecting>,
     scrapes: VecDeque<Scrape>,
     lingering: VecDeque<(Socket, Duration)>,
     /// Closed connections that cannot be dropped yet without waiting.
@@ -55,8 +60,6 @@ pub struct Server<'a> {
     now: Duration,
     accept_at: Duration,
     checked_at: Duration,
-    config_files: Watch,
-    access_files: Watch,
 }
 
 #[derive(Clone, Copy)]
@@ -66,6 +69,7 @@ enum Event {
     Listener(usize),
     Readable(ConnectionId),
     Writable(ConnectionId),
+    Probe,
     Scrape,
     Lingering,
     Flushed,
@@ -90,10 +94,10 @@ fn listen(port: u16, addresses: &[IpAddr]) -> Result<Vec<Listener>, String> {
     failure.filter(|_| bound.is_empty()).map_or(Ok(bound), Err)
 }
 
-impl<'a> Server<'a> {
-    pub fn start(settings: Settings, source: &'a Source) -> Result<Self, String> {
-        let Settings { config, access, acceptors, access_files, warnings } = settings;
-        warnings.iter().for_each(|warning| log::warn!("{warning}"));
+impl Server {
+    pub fn start(settings: Settings, edits: &mut Edits) -> Result<Self, String> {
+        let Settings { config, access, listeners: listener_tls, bridges: bridge_tls, report, contents } =
+            settings;
         let ports = config
             .listeners
             .iter()
@@ -103,16 +107,19 @@ impl<'a> Server<'a> {
         for (port, addresses, index) in ports.chain(config.metrics_port.map(|port| (port, &[][..], None))) {
             listeners.extend(listen(port, addresses)?.into_iter().map(|listener| (listener, index)));
         }
-        let config_files = Watch::new(source.parse().1.sources);
-        let broker = Broker::start(config.clone(), access, super::resources(&config)?);
+        let broker = Broker::start(config.clone(), access, super::container::resources(&config)?);
         let broker = broker.map_err(|error| format!("failed to open the log's directory: {error}"))?;
+        edits.adopt(&config, report, contents);
+        // The pod must not count as ready before its problems are known.
+        edits.report(Vec::new());
         config.listeners.iter().for_each(|listener| log::info!("listening on port {}", listener.port));
         Ok(Self {
-            source,
             config,
             broker,
             listeners,
-            acceptors,
+            listener_tls,
+            bridge_tls,
+            probes: BTreeMap::new(),
             sockets: BTreeMap::new(),
             connecting: BTreeMap::new(),
             scrapes: VecDeque::new(),
@@ -124,17 +131,16 @@ impl<'a> Server<'a> {
             now: Duration::ZERO,
             accept_at: Duration::ZERO,
             checked_at: Duration::ZERO,
-            config_files,
-            access_files,
         })
     }
 
-    pub fn serve(&mut self) -> Stop {
+    pub fn serve(&mut self, edits: &mut Edits) -> Stop {
         let mut events = Vec::new();
         loop {
             self.now = Duration::from_nanos(monotonic_clock::now().saturating_sub(self.started));
             self.broker.set_time(self.now, wall_clock::now().seconds);
-            if let Some(settings) = self.check_files() {
+            let is_checking = self.now >= self.checked_at + CHECK_INTERVAL;
+            if is_checking && let Some(settings) = self.check_files(edits) {
                 return Stop::Reconfigured(Box::new(settings));
             }
             for event in events {
@@ -151,6 +157,7 @@ impl<'a> Server<'a> {
                     Event::Writable(id) => {
                         self.sockets.get_mut(&id).into_iter().for_each(|socket| socket.is_stalled = false)
                     }
+                    Event::Probe => {}
                     Event::Scrape => {
                         self.scrapes.retain_mut(|scrape| scrape.advance(|| self.broker.metrics()).is_some())
                     }
@@ -161,53 +168,46 @@ impl<'a> Server<'a> {
                 return Stop::Displaced;
             }
             self.dial();
+            self.probe();
             let has_output = self.write();
+            if is_checking {
+                self.checked_at = self.now;
+                edits.report(self.broker.problems());
+            }
             events = self.wait(has_output);
         }
     }
 
-    /// Ends all connections, and returns the configuration.
-    pub fn stop(mut self) -> Config {
+    /// Ends all connections.
+    pub fn stop(mut self) {
         self.broker.stop();
         self.write();
-        self.config
     }
 
-    /// Takes up changed passwords and ACLs, and returns a changed configuration if it is valid.
-    fn check_files(&mut self) -> Option<Settings> {
-        if self.now < self.checked_at + FILE_CHECK {
+    /// Takes up changed passwords, ACLs and certificates, and returns settings whose configuration has changed.
+    fn check_files(&mut self, edits: &mut Edits) -> Option<Settings> {
+        if !edits.loader.has_changed() {
             return None;
         }
-        self.checked_at = self.now;
-        if self.config_files.has_changed() {
-            let (config, parser) = self.source.parse();
-            // A Secret that a new configuration names may arrive after it.
-            let named =
-                config.iter().filter(|config| **config != self.config).flat_map(Config::listener_files);
-            self.config_files = Watch::new(parser.sources.into_iter().chain(named.cloned()));
-            match config.and_then(|config| {
-                (config != self.config).then(|| Settings::of(config, parser.warnings)).transpose()
-            }) {
-                Ok(None) => {}
-                Ok(settings) => return settings,
-                Err(error) => {
-                    log::error!(
-                        "the changed configuration is invalid, so the former one stays in use: {error}"
-                    );
-                }
+        let settings = edits.loader.load().inspect_err(|error| edits.refuse(error)).ok()?;
+        if settings.config != self.config {
+            return Some(settings);
+        }
+        log::info!("reading the changed files");
+        self.broker.set_access(settings.access);
+        for (index, (former, present)) in self.listener_tls.iter().zip(&settings.listeners).enumerate() {
+            if former.as_ref().map(|tls| tls.trust) != present.as_ref().map(|tls| tls.trust) {
+                self.broker.reconnect_clients(index);
             }
         }
-        if self.access_files.has_changed() {
-            log::info!("reading the changed passwords and ACLs");
-            self.broker.update_access(|listener, access| {
-                let mut warnings = Vec::new();
-                let results = [access.load_passwords(listener, &mut warnings), access.load_acl(listener)];
-                warnings.iter().for_each(|warning| log::warn!("{warning}"));
-                for error in results.into_iter().filter_map(Result::err) {
-                    log::error!("a changed file is invalid, so its former content stays in use: {error}");
-                }
-            });
+        for (index, (former, present)) in self.bridge_tls.iter().zip(&settings.bridges).enumerate() {
+            if former.as_ref().map(|tls| tls.version) != present.as_ref().map(|tls| tls.version) {
+                self.broker.reconnect_bridge(index, "its certificates have changed");
+            }
         }
+        self.listener_tls = settings.listeners;
+        self.bridge_tls = settings.bridges;
+        edits.adopt(&self.config, settings.report, settings.contents);
         None
     }
 
@@ -229,13 +229,11 @@ impl<'a> Server<'a> {
                 continue;
             };
             let Some(id) = self.broker.accept(settings, peer) else { continue };
-            match self
-                .acceptors
-                .get_mut(settings)
-                .and_then(Option::as_mut)
-                .map(TlsAcceptor::accept)
-                .transpose()
-            {
+            if self.config.listeners.get(settings).is_some_and(|own| own.protocol == Protocol::WebSocket) {
+                socket.websocket = Some(WebSocket::default());
+            }
+            let tls = self.listener_tls.get_mut(settings).and_then(Option::as_mut);
+            match tls.map(|tls| tls.acceptor.accept()).transpose() {
                 Ok(tls) => {
                     (socket.tls, socket.read_at) = (tls, self.now);
                     self.sockets.insert(id, socket);
@@ -257,8 +255,8 @@ impl<'a> Server<'a> {
                 if !bytes.is_empty() {
                     self.broker.receive(id, &bytes);
                 }
-                if socket.tls.as_ref().is_some_and(TlsSession::is_closed) {
-                    self.remove(id, None);
+                if let Err(failure) = socket.check_open() {
+                    self.remove(id, failure);
                 }
             }
             Err(failure) => self.remove(id, failure),
@@ -284,9 +282,9 @@ impl<'a> Server<'a> {
     /// Begins and continues the bridges' connections.
     fn dial(&mut self) {
         while let Some(Dial { id, bridge, host, port }) = self.broker.next_dial() {
-            let tls = self.config.bridges.get(bridge).and_then(|bridge| bridge_tls(bridge, &host, port));
+            let tls = self.bridge_tls.get(bridge).and_then(Option::as_ref);
             match tls
-                .map(|tls| tls.connect(&host))
+                .map(|tls| tls.connect(&host, port))
                 .transpose()
                 .and_then(|tls| Ok((Connecting::start(&host, port)?, tls)))
             {
@@ -307,6 +305,21 @@ impl<'a> Server<'a> {
                 Err(error) => self.remove(id, Some(error)),
             }
         }
+    }
+
+    /// Tells the broker of the bridges whose first address accepts connections again.
+    fn probe(&mut self) {
+        while let Some((bridge, host, port)) = self.broker.next_probe() {
+            // It replaces an attempt that has got no response.
+            self.probes.extend(Connecting::start(&host, port).map(|attempt| (bridge, attempt)));
+        }
+        self.probes.retain(|bridge, attempt| {
+            let result = attempt.advance(self.now);
+            if let Ok(Some(_)) = result {
+                self.broker.return_to_first_address(*bridge);
+            }
+            matches!(result, Ok(None))
+        });
     }
 
     /// Writes the broker's output, and returns whether a socket could take more at once.
@@ -338,7 +351,13 @@ impl<'a> Server<'a> {
 
     fn wait(&mut self, has_output: bool) -> Vec<Event> {
         let is_accepting = self.accept_at <= self.now;
+        let interval = if self.now > self.checked_at || self.checked_at.is_zero() {
+            CHECK_INTERVAL
+        } else {
+            IDLE_CHECK_INTERVAL
+        };
         let own = [
+            Some(self.checked_at + interval),
             has_output.then_some(self.now),
             (!is_accepting).then_some(self.accept_at),
             self.broker.deadline(),
@@ -363,6 +382,7 @@ impl<'a> Server<'a> {
                 .iter()
                 .filter_map(|(id, (connecting, _))| Some((connecting.pollable()?, Event::Readable(*id)))),
         );
+        all.extend(self.probes.values().filter_map(|attempt| Some((attempt.pollable()?, Event::Probe))));
         for (&id, socket) in &self.sockets {
             all.push((&socket.readable, Event::Readable(id)));
             all.extend(socket.is_stalled.then_some((&socket.writable, Event::Writable(id))));

@@ -1,4 +1,4 @@
-//! TCP over `wasi:sockets`, with or without TLS. No call waits: each type has a pollable for the loop.
+//! TCP over `wasi:sockets`, with or without TLS and WebSocket. No call waits: each type has a pollable for the loop.
 //!
 //! WASI's resources must be dropped before their parents, which the order of the fields ensures.
 
@@ -17,6 +17,8 @@ use wasip2::sockets::network::{
 use wasip2::sockets::tcp::{ShutdownType, TcpSocket};
 use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 
+use crate::websocket::{self, End, WebSocket};
+
 const READ_BYTES: u64 = 16 << 10;
 const BACKLOG: u64 = 512;
 /// The most bytes of one write, which the kernel must be able to take when the connection ends.
@@ -34,7 +36,9 @@ pub struct Socket {
     pub writable: Pollable,
     streams: Streams,
     pub tls: Option<TlsSession>,
-    encrypted: Vec<u8>,
+    pub websocket: Option<WebSocket>,
+    /// Encrypted or framed bytes that the socket has not taken.
+    encoded: Vec<u8>,
     /// Whether the kernel has not taken all that was written.
     pub is_stalled: bool,
     /// When it was opened or last read.
@@ -131,7 +135,8 @@ impl Socket {
             writable,
             streams: Streams::new(socket, input, output),
             tls: None,
-            encrypted: Vec::new(),
+            websocket: None,
+            encoded: Vec::new(),
             is_stalled: false,
             read_at: Duration::ZERO,
         }
@@ -139,27 +144,64 @@ impl Socket {
 
     /// The bytes that have arrived. The error is `None` if the peer has closed the connection.
     pub fn read(&mut self) -> Result<Vec<u8>, Option<io::Error>> {
-        let bytes = self.streams.input.read(READ_BYTES).map_err(stream_failure)?;
-        let Some(tls) = &mut self.tls else { return Ok(bytes) };
-        Ok(tls.receive(&bytes)?)
+        let mut bytes = self.streams.input.read(READ_BYTES).map_err(stream_failure)?;
+        if let Some(tls) = &mut self.tls {
+            bytes = tls.receive(&bytes)?;
+        }
+        if let Some(websocket) = &mut self.websocket {
+            bytes = websocket.receive(&bytes);
+        }
+        Ok(bytes)
     }
 
-    /// Writes what TLS has to say, and at most `limit` of the bytes. Returns how many of them it has taken.
+    /// Fails as [`Socket::read`] does if TLS or WebSocket has ended after the bytes that were read.
+    pub fn check_open(&self) -> Result<(), Option<io::Error>> {
+        match self.websocket.as_ref().and_then(WebSocket::end) {
+            Some(End::Failed(why)) => Err(Some(io::Error::other(why))),
+            Some(End::Closed) => Err(None),
+            None if self.tls.as_ref().is_some_and(TlsSession::is_closed) => Err(None),
+            None => Ok(()),
+        }
+    }
+
+    /// Writes what TLS and WebSocket have to say, and at most `limit` of the bytes. Returns how many of them it has taken.
     pub fn write(&mut self, bytes: &[u8], limit: usize) -> Result<usize, Option<io::Error>> {
-        let bytes = bytes.get(..limit).unwrap_or(bytes);
-        let Some(tls) = &mut self.tls else { return self.write_raw(bytes) };
-        let taken =
-            if tls.is_established() && !self.is_stalled && self.encrypted.is_empty() { bytes } else { &[] };
-        tls.send(taken)?;
-        let mut encrypted = std::mem::take(&mut self.encrypted);
-        encrypted.extend(tls.take_output());
-        let count = self.write_raw(&encrypted)?;
-        self.encrypted = encrypted.split_off(count);
-        self.is_stalled |= !self.encrypted.is_empty();
-        if self.encrypted.len() > 4 * limit.max(READ_BYTES as usize) {
+        let limited = bytes.get(..limit).unwrap_or(bytes);
+        if self.tls.is_none() && self.websocket.is_none() {
+            return self.write_raw(limited);
+        }
+        // The rest of an earlier write goes first, so that it does not keep these bytes waiting for another round.
+        self.write_encoded()?;
+        let mut taken = 0;
+        if !self.is_stalled && self.tls.as_ref().is_none_or(TlsSession::is_established) {
+            let mut framed = Vec::new();
+            let mut plain = limited;
+            taken = limited.len();
+            if let Some(websocket) = &mut self.websocket {
+                taken = websocket.send(bytes, limit.min(websocket::WRITE_BYTES), &mut framed);
+                plain = &framed;
+            }
+            match &mut self.tls {
+                Some(tls) => tls.send(plain)?,
+                None => self.encoded.extend_from_slice(plain),
+            }
+        }
+        if let Some(tls) = &mut self.tls {
+            self.encoded.extend(tls.take_output());
+        }
+        self.write_encoded()?;
+        if self.encoded.len() > 4 * limit.max(READ_BYTES as usize) {
             return Err(Some(io::Error::other("the other side does not read the messages of TLS")));
         }
-        Ok(taken.len())
+        Ok(taken)
+    }
+
+    fn write_encoded(&mut self) -> Result<(), Option<io::Error>> {
+        let mut encoded = std::mem::take(&mut self.encoded);
+        let count = self.write_raw(&encoded)?;
+        self.encoded = encoded.split_off(count);
+        self.is_stalled |= !self.encoded.is_empty();
+        Ok(())
     }
 
     fn write_raw(&mut self, bytes: &[u8]) -> Result<usize, Option<io::Error>> {
@@ -180,12 +222,17 @@ impl Socket {
     /// Sends the last bytes if the socket takes them at once.
     pub fn close(&mut self, bytes: &[u8]) {
         self.streams.prepare_to_close();
+        if let Some(websocket) = &mut self.websocket {
+            websocket.close();
+        }
         _ = self.write(bytes, MAX_WRITE_BYTES);
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.is_established()) {
             tls.close();
             _ = self.write(&[], 0);
         }
-        (self.tls, self.encrypted) = (None, Vec::new());
+        self.tls = None;
+        self.websocket = None;
+        self.encoded = Vec::new();
         _ = self.streams.socket.shutdown(ShutdownType::Send);
     }
 

@@ -79,6 +79,8 @@ pub struct Log {
 #[derive(Default)]
 pub struct Statistics {
     pub damaged: u64,
+    /// The name of the file in which damage was found last.
+    pub damaged_file: String,
     pub write_errors: u64,
     pub written_bytes: u64,
 }
@@ -221,6 +223,11 @@ impl Log {
             messages: sum.messages + u64::from(share.messages),
             bytes: sum.bytes + u64::from(share.bytes),
         })
+    }
+
+    /// Whether a queue has messages that it has not taken yet.
+    pub fn has_unread(&self, queue: QueueId) -> bool {
+        self.segments().any(|segment| segment.shares.get(&queue).is_some_and(|share| share.unread > 0))
     }
 
     /// Adds a record to the next commit.

@@ -105,6 +105,7 @@ impl Log {
             if unknown > 0 {
                 log::error!("skipped {unknown} records of an unknown format in {}", self.reader.name(file));
                 self.statistics.damaged += unknown;
+                self.statistics.damaged_file = self.reader.name(file);
             }
         }
         _ = self.disk.sync_directory();

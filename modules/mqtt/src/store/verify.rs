@@ -134,6 +134,7 @@ impl Log {
             self.reader.name(file)
         );
         self.statistics.damaged += damage.stretches.max(damage.messages);
+        self.statistics.damaged_file = self.reader.name(file);
         // A new snapshot replaces a damaged one, and ends the need to replay a damaged segment.
         self.mark_stale();
     }
@@ -147,5 +148,6 @@ impl Statistics {
              They are lost, unless they were delivered; check the disk"
         );
         self.damaged += messages;
+        name.clone_into(&mut self.damaged_file);
     }
 }

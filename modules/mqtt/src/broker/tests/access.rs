@@ -67,7 +67,7 @@ fn queued_messages_are_checked_against_the_present_acl() {
     lab.publish(&mut admin, &numbered("secret", 1, 1));
     lab.publish(&mut admin, &numbered("open", 2, 1));
     std::fs::write(&acl, "user old\ntopic open").unwrap();
-    lab.broker.update_access(|listener, access| access.load_acl(listener).unwrap());
+    lab.broker.set_access(super::access(&lab.broker.config));
     peer = lab.connect(&guest);
     assert_eq!(lab.numbers(&mut peer), [2]);
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const SECOND: Duration = Duration::from_secs(1);
+pub const SECOND: Duration = Duration::from_secs(1);
 const V5: &str = "bridge_protocol_version mqttv50\n";
 
 fn bridged(more: &str, count: usize) -> Lab {
@@ -13,7 +13,7 @@ fn bridged(more: &str, count: usize) -> Lab {
 }
 
 /// Waits for the next connection, and returns whether its CONNECT has the mark of a bridge.
-fn answer(lab: &mut Lab) -> (Peer, bool) {
+pub fn answer(lab: &mut Lab) -> (Peer, bool) {
     let dial = (0..1000).find_map(|_| lab.broker.next_dial().or_else(|| (lab.wait(SECOND), None).1)).unwrap();
     let mut peer = Peer { id: dial.id, version: Version::V5, input: Vec::new(), last_id: 0 };
     let bytes = lab.next(&mut peer).unwrap().encode();
@@ -21,7 +21,7 @@ fn answer(lab: &mut Lab) -> (Peer, bool) {
     (Peer { version: login.version, ..peer }, login.is_bridge)
 }
 
-fn accept(lab: &mut Lab, properties: &[u8]) -> Peer {
+pub fn accept(lab: &mut Lab, properties: &[u8]) -> Peer {
     let (peer, _) = answer(lab);
     let section = if peer.version == Version::V5 {
         [&[properties.len() as u8], properties].concat()
@@ -237,7 +237,7 @@ fn a_retained_message_that_a_new_subscription_repeats_is_not_forwarded() {
         let mut remote = accept(&mut lab, &[]);
         for _ in 0..5 {
             lab.wait(30 * SECOND);
-            while lab.next(&mut remote).is_some() {}
+            lab.drain(&mut remote);
             lab.send(&remote, &Packet::new(kind::PINGRESP, &[]));
         }
         assert_eq!(lab.publish(&mut remote, &retained(42)), Some(0));
@@ -246,14 +246,14 @@ fn a_retained_message_that_a_new_subscription_repeats_is_not_forwarded() {
 }
 
 #[test]
-fn a_bridge_whose_remote_session_is_present_does_not_subscribe_again() {
+fn a_bridge_whose_remote_session_is_present_subscribes_again_for_the_retained_messages() {
     let mut lab = bridged("", 0);
     let remote = accept(&mut lab, &[]);
     lab.send(&remote, &Packet::new(kind::SUBACK, &[0, 1, 1]));
     lab.leave(remote);
     let (mut remote, _) = answer(&mut lab);
     lab.send(&remote, &Packet::new(kind::CONNACK, &[1, 0]));
-    assert!(lab.next(&mut remote).is_none());
+    assert_eq!(lab.next(&mut remote).unwrap().kind, kind::SUBSCRIBE);
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn clients_get_a_deferred_message_only_when_the_bridge_or_the_disk_has_it() {
 
 /// Serves a bridge for a time as a broker of MQTT 3.1.1 that closes the connection at some messages. Returns those that it
 /// has taken.
-fn serve(lab: &mut Lab, time: Duration, rejects: impl Fn(&Message) -> bool) -> Vec<Message> {
+pub fn serve(lab: &mut Lab, time: Duration, rejects: impl Fn(&Message) -> bool) -> Vec<Message> {
     let end = lab.now + time;
     let mut taken = Vec::new();
     while lab.now < end {
@@ -306,7 +306,7 @@ fn serve(lab: &mut Lab, time: Duration, rejects: impl Fn(&Message) -> bool) -> V
 }
 
 /// Publishes numbered messages, each to the topic that its number selects.
-fn publish_all(lab: &mut Lab, numbers: std::ops::Range<usize>, topic: impl Fn(usize) -> &'static str) {
+pub fn publish_all(lab: &mut Lab, numbers: std::ops::Range<usize>, topic: impl Fn(usize) -> &'static str) {
     let mut writer = lab.connect(&clean("writer"));
     for number in numbers {
         assert_eq!(lab.publish(&mut writer, &numbered(topic(number), number, 8)), Some(0));

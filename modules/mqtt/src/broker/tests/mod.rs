@@ -6,6 +6,9 @@ mod damage;
 mod deferred;
 mod durability;
 mod limits;
+mod mosquitto;
+mod problems;
+mod retained;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -14,8 +17,8 @@ use sampan_mqtt_wire::server::{Frame, Request};
 use sampan_mqtt_wire::{Connect, Message, Packet, Qos, Version, kind};
 
 use super::{Broker, ConnectionId, Resources};
-use crate::access::Access;
-use crate::config::Parser;
+use crate::access::{Access, Acl, Passwords};
+use crate::config::{Config, Parser};
 use crate::store::Lifetime;
 use crate::store::simulated::Simulated;
 
@@ -39,12 +42,21 @@ struct Peer {
     last_id: u16,
 }
 
+fn access(config: &Config) -> Vec<Access> {
+    let read = |file| std::fs::read_to_string(file).unwrap();
+    let all = config.listeners.iter().map(|listener| &listener.security).map(|security| Access {
+        allow_anonymous: security.allow_anonymous == Some(true),
+        passwords: security.password_file.as_ref().map(|file| Passwords::parse(&read(file)).0),
+        acl: security.acl_file.as_ref().map(|file| Acl::parse(&read(file)).unwrap()),
+    });
+    all.collect()
+}
+
 fn start(config: &str, disk: &Simulated, number: u64) -> Broker {
     let mut parser = Parser::new();
     parser.parse("test", config, 0).unwrap();
     let config = parser.finish(None).unwrap();
-    let access =
-        config.listeners.iter().map(|listener| Access::load(listener, &mut Vec::new()).unwrap()).collect();
+    let access = access(&config);
     let (disk, log_bytes, random) =
         (Box::new(disk.clone()), config.log_bytes, [number, number, 0x1234_5678_9abc_def0]);
     let resources =
@@ -156,8 +168,12 @@ impl Lab {
         self.leave(peer);
     }
 
-    /// The reason code of the acknowledgement, if one comes at once.
+    /// The reason code of the acknowledgement, if one comes at once; 0 also for a success without subscribers.
     fn publish(&mut self, peer: &mut Peer, message: &Message) -> Option<u8> {
+        self.publish_exactly(peer, message).map(|reason| if reason == 0x10 { 0 } else { reason })
+    }
+
+    fn publish_exactly(&mut self, peer: &mut Peer, message: &Message) -> Option<u8> {
         peer.last_id = peer.last_id % u16::MAX + 1;
         self.send(peer, &Packet::publish(peer.version, message, peer.last_id).unwrap());
         self.next(peer).map(|packet| packet.acknowledgement(peer.version).unwrap().1)

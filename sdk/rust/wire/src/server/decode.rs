@@ -122,6 +122,11 @@ impl<'a> Frame<'a> {
         Packet { kind: self.kind, flags: self.flags, body: self.body.to_vec() }
     }
 
+    /// Whether it is a CONNECT of MQTT 3.1, whose CONNACK cannot say that a session is present.
+    pub fn is_version_3_1(self) -> bool {
+        self.kind == kind::CONNECT && self.body.starts_with(b"\0\x06MQIsdp")
+    }
+
     /// Decodes the first packet of a connection.
     ///
     /// # Errors

@@ -171,6 +171,15 @@ impl Packet {
         self
     }
 
+    /// Turns a CONNECT of MQTT 3.1.1 into one of MQTT 3.1. It must be the last change of the packet.
+    pub fn with_version_3_1(mut self) -> Self {
+        if let Some(version) = self.body.get(CONNECT_VERSION) {
+            let version = version & BRIDGE_FLAG | 3;
+            self.body.splice(..=CONNECT_VERSION, b"\0\x06MQIsdp".iter().copied().chain([version]));
+        }
+        self
+    }
+
     /// Removes the password of a CONNECT if it is empty, and leaves the user name.
     pub fn without_empty_password(mut self) -> Self {
         let bytes = self.encode();

@@ -15,6 +15,7 @@ use crate::Qos;
 pub mod code {
     pub const SUCCESS: u8 = 0;
     pub const DISCONNECT_WITH_WILL: u8 = 0x04;
+    pub const NO_MATCHING_SUBSCRIBERS: u8 = 0x10;
     pub const NO_SUBSCRIPTION_EXISTED: u8 = 0x11;
     /// This code and all above it are failures.
     pub const UNSPECIFIED_ERROR: u8 = 0x80;

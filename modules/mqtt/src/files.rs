@@ -1,0 +1,154 @@
+//! Reads the files of the settings, from the disk or from the copy of their last valid version, and notices when they
+//! change.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::SystemTime;
+
+/// The largest file. It is the limit of a ConfigMap too.
+const MAX_BYTES: u64 = 1 << 20;
+
+/// The contents of files, by the part of the settings that has read them and by their paths. Two parts may have different
+/// versions of one file, if the newer one is valid for only one of them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Contents(BTreeMap<String, Rc<[u8]>>);
+
+/// Files, with their lengths and times just before they were read.
+#[derive(Default)]
+pub struct Watch(BTreeMap<PathBuf, Option<(u64, SystemTime)>>);
+
+/// Reads the files of one part of the settings, and records what it has read.
+#[derive(Default)]
+pub struct Files {
+    part: String,
+    /// `None` for the disk.
+    copy: Option<Contents>,
+    pub seen: Contents,
+    pub watch: Watch,
+}
+
+impl Files {
+    pub fn on_disk(part: &str) -> Self {
+        Self { part: part.to_owned(), ..Self::default() }
+    }
+
+    pub fn in_copy(part: &str, copy: &Contents) -> Self {
+        Self { copy: Some(copy.clone()), ..Self::on_disk(part) }
+    }
+
+    /// The content of a file; the error names the file.
+    pub fn bytes(&mut self, path: &Path) -> Result<Rc<[u8]>, String> {
+        self.read(path, || {
+            let mut bytes = Vec::new();
+            std::fs::File::open(path)?.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
+            if bytes.len() as u64 > MAX_BYTES {
+                return Err(io::Error::other("the file is larger than 1 MiB"));
+            }
+            Ok(bytes)
+        })
+    }
+
+    /// The text of a file in UTF-8 or UTF-16.
+    pub fn text(&mut self, path: &Path) -> Result<String, String> {
+        let why = "the file is neither UTF-8 nor UTF-16 with a byte order mark";
+        crate::text::decode(&self.bytes(path)?)
+            .ok_or_else(|| format!("failed to read {}: {why}", path.display()))
+    }
+
+    /// The files of a directory that end in `.conf`, in the order of their names.
+    pub fn configurations_in(&mut self, directory: &Path) -> Result<Vec<PathBuf>, String> {
+        let listing = self.read(directory, || {
+            let mut names = Vec::new();
+            for entry in directory.read_dir()? {
+                names.push(entry?.file_name().to_string_lossy().into_owned());
+            }
+            names.retain(|name| name.ends_with(".conf"));
+            names.sort();
+            Ok(names.join("\n").into_bytes())
+        })?;
+        Ok(String::from_utf8_lossy(&listing).lines().map(|name| directory.join(name)).collect())
+    }
+
+    /// A path from which a library can read a file. For one from the copy, that is a new file in `scratch`.
+    pub fn locate(&mut self, path: &Path, scratch: &Path) -> Result<PathBuf, String> {
+        let bytes = self.bytes(path)?;
+        if self.copy.is_none() {
+            return Ok(path.to_owned());
+        }
+        let file = scratch.join(format!("last-valid-{:08x}.pem", crc32fast::hash(self.key(path).as_bytes())));
+        let written = std::fs::create_dir_all(scratch).and_then(|()| std::fs::write(&file, bytes));
+        written.map_err(|error| format!("failed to write {}: {error}", file.display()))?;
+        Ok(file)
+    }
+
+    fn key(&self, path: &Path) -> String {
+        format!("{}\n{}", self.part, path.display())
+    }
+
+    fn read(
+        &mut self,
+        path: &Path,
+        from_disk: impl FnOnce() -> io::Result<Vec<u8>>,
+    ) -> Result<Rc<[u8]>, String> {
+        let key = self.key(path);
+        let found = match &self.copy {
+            Some(copy) => copy.0.get(&key).cloned().ok_or_else(|| io::ErrorKind::NotFound.into()),
+            None => {
+                self.watch.0.entry(path.to_owned()).or_insert_with(|| stamp(path));
+                from_disk().map(Rc::from)
+            }
+        };
+        let bytes = found.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+        self.seen.0.insert(key, bytes.clone());
+        Ok(bytes)
+    }
+}
+
+impl Contents {
+    pub fn extend(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
+    /// Each key and each content follows its length.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut output = Vec::new();
+        for field in self.0.iter().flat_map(|(key, bytes)| [key.as_bytes(), bytes]) {
+            output.extend((field.len() as u32).to_le_bytes());
+            output.extend(field);
+        }
+        output
+    }
+
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        fn field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+            let length = u32::from_le_bytes(bytes.split_off(..4)?.try_into().ok()?);
+            bytes.split_off(..length as usize)
+        }
+        let mut all = BTreeMap::new();
+        while !bytes.is_empty() {
+            let key = str::from_utf8(field(&mut bytes)?).ok()?;
+            all.insert(key.to_owned(), field(&mut bytes)?.into());
+        }
+        Some(Self(all))
+    }
+}
+
+impl Watch {
+    /// A file that both have keeps its earlier stamp, so that a change between two readings is noticed.
+    pub fn extend(&mut self, other: Self) {
+        for (path, stamp) in other.0 {
+            self.0.entry(path).or_insert(stamp);
+        }
+    }
+
+    pub fn has_changed(&self) -> bool {
+        self.0.iter().any(|(path, former)| stamp(path) != *former)
+    }
+}
+
+fn stamp(path: &Path) -> Option<(u64, SystemTime)> {
+    let metadata = path.metadata().ok()?;
+    Some((metadata.len(), metadata.modified().ok()?))
+}

@@ -1,0 +1,128 @@
+//! Tests of the rule for edits: the last valid version goes on, also after a restart.
+
+use super::*;
+use crate::access::{Action, Identity};
+
+const PASSWORDS: &str = include_str!("../../tests/passwords.txt");
+
+struct Site {
+    directory: tempfile::TempDir,
+}
+
+impl Site {
+    fn new() -> Self {
+        let site = Self { directory: tempfile::tempdir().unwrap() };
+        std::fs::create_dir(site.path("more")).unwrap();
+        site.write("passwords", &PASSWORDS.replace("plain:", "#"));
+        site.write("acl", "topic open");
+        site.write("more/a.conf", "max_queued_messages 7");
+        site.configure("");
+        site.start().unwrap();
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn write(&self, name: &str, content: &str) {
+        std::fs::write(self.path(name), content).unwrap();
+    }
+
+    fn configure(&self, more: &str) {
+        let text =
+            format!("listener 1\npassword_file @/passwords\nacl_file @/acl\ninclude_dir @/more\n{more}");
+        self.write("m.conf", &text.replace('@', self.directory.path().to_str().unwrap()));
+    }
+
+    fn loader(&self) -> Loader {
+        let source =
+            Source::from_arguments(&["-c".into(), self.path("m.conf").display().to_string()]).unwrap();
+        Loader::new(source, |_| Ok(()), self.path("scratch"), &[self.directory.path().to_owned()])
+    }
+
+    fn start(&self) -> Result<Settings, String> {
+        let mut loader = self.loader();
+        let settings = loader.load()?;
+        loader.adopt(settings.contents.clone());
+        loader.store(self.directory.path()).unwrap();
+        Ok(settings)
+    }
+}
+
+fn admits(settings: &Settings, user: &str, password: &str) -> bool {
+    settings.access[0].authenticate(Some(user), Some(password.as_bytes())).is_ok()
+}
+
+#[test]
+fn each_kind_of_bad_edit_is_reported_and_the_last_valid_version_outlives_restarts() {
+    let edits: [(fn(&Site), &str); 7] = [
+        (|site| site.configure("max_queued_messages 1OOO"), "m.conf:5: max_queued_messages"),
+        (|site| site.write("more/b.conf", "max_inflight_messages x"), "b.conf:1"),
+        (|site| site.configure("listener 2\ncertfile @/none\nkeyfile @/none"), "/none"),
+        (|site| site.configure("connection c\naddress h\ntopic a out 1\nbridge_cafile @/none"), "/none"),
+        (|site| site.write("acl", "topik #"), "acl:1"),
+        (|site| site.write("passwords", "oops"), "passwords:1"),
+        (|site| std::fs::remove_file(site.path("m.conf")).unwrap(), "m.conf"),
+    ];
+    for (edit, place) in edits {
+        let site = Site::new();
+        let valid = site.start().unwrap();
+        assert_eq!(valid.report.errors, [""; 0]);
+        edit(&site);
+        for _ in 0..2 {
+            let settings = site.start().unwrap();
+            assert!(settings.config == valid.config && settings.access == valid.access, "{place}");
+            assert!(
+                matches!(&settings.report.errors[..], [one] if one.contains(place)),
+                "{:?}",
+                settings.report.errors
+            );
+        }
+    }
+}
+
+#[test]
+fn a_bad_configuration_keeps_neither_a_revoked_password_nor_a_revoked_permission() {
+    let site = Site::new();
+    site.configure("acl_fil x");
+    site.write("passwords", &PASSWORDS.replace("old:", "#"));
+    site.write("acl", "topic other");
+    let settings = site.start().unwrap();
+    assert!(admits(&settings, "new", "secret") && !admits(&settings, "old", "other"));
+    assert!(!settings.access[0].allows(Identity { client_id: "a", user: None }, Action::Read, "open"));
+    std::fs::remove_file(site.path("passwords")).unwrap();
+    assert!(!admits(&site.start().unwrap(), "old", "other"));
+}
+
+#[test]
+fn a_bad_entry_locks_its_user_out_and_is_reported_without_its_content() {
+    let site = Site::new();
+    site.write("passwords", "old:hunter2");
+    let settings = site.start().unwrap();
+    assert!(!admits(&settings, "old", "other"));
+    assert!(
+        matches!(&settings.report.errors[..], [one] if one.contains("passwords:1") && !one.contains("hunter2"))
+    );
+}
+
+#[test]
+fn without_a_valid_version_only_the_files_of_a_bridge_may_be_missing() {
+    let site = Site::new();
+    remove_copy(site.directory.path());
+    site.configure("max_queued_messages 1OOO");
+    assert!(site.start().is_err_and(|error| error.contains("m.conf:5")));
+    site.configure("connection c\naddress h\ntopic a out 1\nbridge_cafile @/none");
+    assert_eq!(site.start().unwrap().report.errors.len(), 1);
+}
+
+#[test]
+fn a_file_that_a_refused_edit_names_is_watched() {
+    let site = Site::new();
+    site.configure("listener 2\ncertfile @/late\nkeyfile @/late");
+    let mut loader = site.loader();
+    loader.load().unwrap();
+    assert!(!loader.has_changed());
+    site.write("late", "");
+    assert!(loader.has_changed());
+}
