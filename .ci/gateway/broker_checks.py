@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import harness
+from broker_comparison import compare
+from broker_edits import edits, house
 from broker_lab import METRICS_PORT, NODE, Lab, metrics
 from harness import Failure, check, free_port, run, until
 
@@ -284,7 +286,7 @@ def changes(site: Site) -> None:
     site.publish("mqttv5", "waiting", *ADMIN)
     site.more = "acl_fil x"
     lab.configure("site", site.files())
-    until("the error", lambda: metrics(site.host) and "former one stays" in lab.logs("site"))
+    until("the error", lambda: metrics(site.host) and "last valid version stays" in lab.logs("site"))
     check("an invalid configuration leaves the old one running", site.publish("a", "1", *ADMIN), "")
     site.more = "max_packet_size 5000\nlistener 8885\ncertfile /mosquitto/config/server.crt\nkeyfile /mosquitto/late/key"
     lab.configure("site", site.files())
@@ -301,6 +303,8 @@ def scenario(lab: Lab) -> None:
     defaults(lab)
     for part in [clients, encryption, bridges, changes]:
         part(site)
+    house(lab)
+    edits(lab)
 
 
 class Meter(threading.Thread):
@@ -409,6 +413,14 @@ def main() -> None:
         match sys.argv[2:]:
             case []:
                 scenario(lab)
+                compare(lab, "")
+            case ["own"]:
+                scenario(lab)
+            case ["edits"]:
+                house(lab)
+                edits(lab)
+            case ["mosquitto", *pattern]:
+                compare(lab, "".join(pattern))
             case ["faults"]:
                 faults(lab)
             case ["interop", checkout]:

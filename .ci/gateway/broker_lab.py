@@ -87,6 +87,11 @@ class Lab(Cluster):
         status: Object = self.get(f"/api/v1/namespaces/default/pods/{name}")["status"]
         return status
 
+    def problem(self, name: str) -> str:
+        """The reason and the message of a pod's problem; empty if it has none."""
+        found = [one for one in self.status(name).get("conditions", []) if one["type"] == "sampan.dev/Problem"]
+        return "".join(f"{one['reason']}: {one['message']}" for one in found if one["status"] == "True")
+
     def address(self, name: str) -> str:
         """Waits until a broker is ready, and returns its pod's address. The first pod waits for the compiler."""
         until(f"the pod {name}", lambda: any(one["ready"] for one in self.status(name).get("containerStatuses", [])), 600)

@@ -103,6 +103,9 @@ impl Broker {
         if connection.phase != Phase::Open {
             return;
         }
+        if link.retained.take_subscription(now) {
+            link.subscriptions.connected(true);
+        }
         if let Err(error) = link.subscribe(bridge, connection, now) {
             return self.close(id, error.into());
         }
@@ -233,7 +236,13 @@ impl Broker {
         link.retained.connected(bridge, is_present, now);
         let is_on_first = link.address % bridge.addresses.len().max(1) == 0;
         link.probe_at = (!is_on_first && !bridge.round_robin).then_some(now + link.probe_pause);
-        link.subscriptions.connected(is_present);
+        // Mosquitto keeps no shared subscriptions in a session.
+        let is_kept = |rule: &Rule| !super::is_shared(&rule.filter);
+        if is_present && link.subscriptions.is_settled() && bridge.incoming.iter().all(is_kept) {
+            link.retained.await_queue(now);
+        } else {
+            link.subscriptions.connected(is_present);
+        }
         link.subscribe(bridge, connection, now)?;
         log::info!("bridge {} is connected to {}", bridge.name, connection.peer);
         let key = link.session;
@@ -290,7 +299,7 @@ impl Broker {
                 link.retained.ponged();
             }
             (kind::SUBACK, Some((id, reason))) => {
-                link.retained.subscribed(link.opened_at, now);
+                link.retained.subscribed(now);
                 if let Some(Response::Refused { filter, is_repeated: false }) =
                     link.subscriptions.respond(id, reason, now)
                 {

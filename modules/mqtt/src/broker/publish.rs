@@ -230,8 +230,8 @@ impl Broker {
             let subject = self.subject(key);
             let text = || format!("a message of {subject} is dropped for its size; raise message_size_limit");
             self.incidents.record(Incident::TooLarge, self.state.now, text);
-            // PUBACK and PUBREC have no code for the size. Mosquitto sends that of DISCONNECT, at which Paho fails.
-            return Ok(Verdict::Done(code::QUOTA_EXCEEDED));
+            // As in Mosquitto, the connection goes on.
+            return Ok(Verdict::Done(code::PACKET_TOO_LARGE));
         }
         if !self.allows(key, Action::Write, &message.topic) {
             self.count_loss(Loss::Denied, key, 1);

@@ -22,12 +22,15 @@ use crate::memory::{Budget, Lease};
 use crate::message::{Message, QueueId, Sequence, Target};
 use crate::store::{Owner as _, Position};
 
-/// For how long after the start of a connection the remote broker's repetitions are expected.
+/// For how long after a subscription the remote broker's repetitions are expected.
 const REPLAY_TIME: Duration = Duration::from_secs(120);
 /// They count as complete after this pause. Without a SUBACK, or without a pause, the bridge waits only for the longer times.
 const QUIET: Duration = Duration::from_secs(2);
 const SUBACK_WAIT: Duration = Duration::from_secs(10);
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
+/// A resumed session's queued messages follow its CONNACK within the first time, and are awaited for at most the second.
+const FIRST_QUEUED: Duration = Duration::from_secs(1);
+const LONGEST_QUEUE: Duration = Duration::from_secs(20);
 /// The time between the loss of a bridge's messages and the repetition of the retained ones among them.
 const REPAIR_DELAY: Duration = Duration::from_secs(10);
 /// The time between a change and the ping whose response confirms it.
@@ -55,6 +58,12 @@ pub struct Synchronizer {
     copies: Option<BTreeMap<u64, usize>>,
     /// Whether a resumed session may still be bringing its queued messages, which precede the SUBACK.
     is_resuming: bool,
+    /// When it subscribes for the retained messages, unless more queued ones come. They are older, and Mosquitto would send
+    /// them after a retained one of QoS 0.
+    subscribe_at: Option<Duration>,
+    has_awaited_queue: bool,
+    /// When it has last subscribed.
+    subscribed_at: Duration,
     /// The local changes that the remote broker has not confirmed: of two-way topics, and all removals.
     changes: BTreeMap<String, Change>,
     /// When a ping is due for them.
@@ -102,6 +111,32 @@ impl Synchronizer {
         self.repeat_at = Some(if self.waiting.is_some() { start.max(now + SUBACK_WAIT) } else { start });
         self.copies = Some(BTreeMap::new());
         self.is_resuming = is_resumed;
+        self.subscribed_at = now;
+    }
+
+    /// Postpones the subscriptions of a session that has them all, until its queued messages have come.
+    pub fn await_queue(&mut self, now: Duration) {
+        self.subscribe_at = Some(now + FIRST_QUEUED);
+    }
+
+    /// Whether it is time to subscribe again, after the queued messages.
+    pub fn take_subscription(&mut self, now: Duration) -> bool {
+        if self.subscribe_at.take_if(|time| *time <= now).is_none() {
+            return false;
+        }
+        self.has_awaited_queue = true;
+        self.is_resuming = true;
+        self.subscribed_at = now;
+        self.copies = Some(BTreeMap::new());
+        if let Some(start) = self.waiting {
+            self.repeat_at = Some(start.max(now + SUBACK_WAIT));
+        }
+        true
+    }
+
+    /// When the own retained messages are repeated; `None` also while that depends on the next subscription.
+    fn repetition_time(&self) -> Option<Duration> {
+        if self.waiting.is_some() && self.subscribe_at.is_some() { None } else { self.repeat_at }
     }
 
     pub fn disconnected(&mut self, now: Duration) {
@@ -114,19 +149,19 @@ impl Synchronizer {
     }
 
     /// Takes a SUBACK, which the remote broker's repetitions follow.
-    pub fn subscribed(&mut self, opened_at: Duration, now: Duration) {
+    pub fn subscribed(&mut self, now: Duration) {
         self.is_resuming = false;
-        self.wait_for_more(opened_at, now);
+        self.wait_for_more(now);
     }
 
-    fn wait_for_more(&mut self, opened_at: Duration, now: Duration) {
+    fn wait_for_more(&mut self, now: Duration) {
         if let Some(start) = self.waiting {
-            self.repeat_at = Some((now + QUIET).min(opened_at + LONGEST_WAIT).max(start));
+            self.repeat_at = Some((now + QUIET).min(self.subscribed_at + LONGEST_WAIT).max(start));
         }
     }
 
     pub fn next_time(&self) -> Option<Duration> {
-        self.repeat_at.into_iter().chain(self.confirm_at).min()
+        [self.repetition_time(), self.confirm_at, self.subscribe_at].into_iter().flatten().min()
     }
 
     pub fn wants_ping(&self, now: Duration) -> bool {
@@ -198,12 +233,19 @@ impl Broker {
         let Some((link, bridge)) = self.bridges.get_mut(index).zip(self.config.bridges.get(index)) else {
             return Arrival::Publish;
         };
+        let own = &mut link.retained;
+        let may_be_queued = own.is_resuming || own.subscribe_at.is_some();
+        if packet.qos != Qos::AtMostOnce && may_be_queued && !own.has_awaited_queue {
+            earliest(
+                &mut self.timer,
+                *own.subscribe_at.insert((now + QUIET).min(link.opened_at + LONGEST_QUEUE)),
+            );
+        }
         if !packet.retain {
             return Arrival::Publish;
         }
         let retained = &self.state.retained;
-        let own = &mut link.retained;
-        let is_late = now > link.opened_at + REPLAY_TIME;
+        let is_late = now > own.subscribed_at + REPLAY_TIME;
         // Topics that come and go must not fill the memory.
         let most = retained.len() + own.changes.len();
         own.copies.take_if(|copies| is_late || copies.len() > most);
@@ -216,7 +258,7 @@ impl Broker {
             let subscriptions =
                 bridge.incoming.iter().filter(|rule| topic::matches(&rule.filter, packet.topic));
             is_repetition = *count <= subscriptions.count();
-            own.wait_for_more(link.opened_at, now);
+            own.wait_for_more(now);
         }
         let same = retained.get(local_topic).filter(|known| {
             known.payload == packet.payload
@@ -335,9 +377,10 @@ impl Broker {
         };
         let Some(queue) = state.queues.get_mut(&link.session) else { return };
         let own = &mut link.retained;
-        if own.repeat_at.take_if(|time| *time <= state.now).is_none() {
+        if own.repetition_time().is_none_or(|time| time > state.now) {
             return;
         }
+        own.repeat_at = None;
         own.waiting = None;
         let replay =
             |filter: &String| Replay { filter: filter.clone(), sequence: state.sequence, after: None };

@@ -25,6 +25,7 @@ pub struct Parser {
     has_default_listener: bool,
     per_listener_settings: bool,
     security: Security,
+    named_location: Option<PathBuf>,
     pub files: Files,
     pub warnings: Vec<String>,
     /// The mistakes that cost service, with which the broker runs nevertheless.
@@ -46,6 +47,7 @@ impl Parser {
             has_default_listener: false,
             per_listener_settings: false,
             security: Security::default(),
+            named_location: None,
             files: Files::default(),
             faults: Vec::new(),
             warnings: Vec::new(),
@@ -57,11 +59,17 @@ impl Parser {
         self.parse(&file.display().to_string(), &content, depth)
     }
 
+    /// The data directory, also if its line comes after a mistake.
     pub fn persistence_location(&self) -> &Path {
-        &self.config.persistence_location
+        self.named_location.as_ref().unwrap_or(&self.config.persistence_location)
     }
 
     pub fn parse(&mut self, file: &str, content: &str, depth: usize) -> Parsed<()> {
+        for (_, line) in text::lines(content) {
+            if let ("persistence_location", location) = text::first_word(line) {
+                self.named_location = Some(location.into());
+            }
+        }
         for (number, line) in text::lines(content) {
             let (name, value) = text::first_word(line);
             let located = |why: &str| format!("{file}:{number}: {name}: {why}");

@@ -126,3 +126,14 @@ fn a_file_that_a_refused_edit_names_is_watched() {
     site.write("late", "");
     assert!(loader.has_changed());
 }
+
+#[test]
+fn the_copy_is_found_in_a_directory_that_is_named_after_the_mistake() {
+    let site = Site::new();
+    let mut loader = site.loader();
+    loader.store(&site.path("more")).unwrap();
+    site.configure("max_queued_messages 1OOO");
+    assert!(site.loader().load().is_err(), "the copy has moved");
+    site.configure("max_queued_messages 1OOO\npersistence_location @/more");
+    assert_eq!(site.loader().load().unwrap().config.max_queued_messages, Some(7));
+}

@@ -40,19 +40,10 @@ pub fn data_directory(config: &Config) -> PathBuf {
     if has_volume(config) { config.persistence_location.clone() } else { TEMPORARY_DIRECTORY.into() }
 }
 
-/// Where that copy may be if the configuration is too broken to tell: in a volume, or one level below.
+/// Where that copy may be if the configuration is too broken to tell.
 pub fn data_directories() -> Vec<PathBuf> {
-    let volumes = container::mounts().into_iter().filter(is_volume).map(|mount| PathBuf::from(mount.path));
     let mut all = vec![Config::default().persistence_location];
-    for volume in volumes {
-        let entries = volume.read_dir().into_iter().flatten().flatten();
-        let below: Vec<_> = entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
-        all.push(volume);
-        // Several may be those of other brokers.
-        if below.len() == 1 {
-            all.extend(below);
-        }
-    }
+    all.extend(container::mounts().into_iter().filter(is_volume).map(|mount| PathBuf::from(mount.path)));
     all.push(TEMPORARY_DIRECTORY.into());
     all
 }

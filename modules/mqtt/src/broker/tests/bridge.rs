@@ -235,8 +235,8 @@ fn a_retained_message_that_a_new_subscription_repeats_is_not_forwarded() {
         }
         // The remote broker had nothing to repeat, and much later gets the same message again.
         let mut remote = accept(&mut lab, &[]);
-        for _ in 0..5 {
-            lab.wait(30 * SECOND);
+        for _ in 0..30 {
+            lab.wait(5 * SECOND);
             lab.drain(&mut remote);
             lab.send(&remote, &Packet::new(kind::PINGRESP, &[]));
         }
@@ -246,13 +246,19 @@ fn a_retained_message_that_a_new_subscription_repeats_is_not_forwarded() {
 }
 
 #[test]
-fn a_bridge_whose_remote_session_is_present_subscribes_again_for_the_retained_messages() {
+fn a_bridge_whose_remote_session_is_present_subscribes_again_after_its_queued_messages() {
     let mut lab = bridged("", 0);
     let remote = accept(&mut lab, &[]);
     lab.send(&remote, &Packet::new(kind::SUBACK, &[0, 1, 1]));
     lab.leave(remote);
     let (mut remote, _) = answer(&mut lab);
     lab.send(&remote, &Packet::new(kind::CONNACK, &[1, 0]));
+    for number in 0..5 {
+        assert_eq!(lab.publish(&mut remote, &numbered("site/a", number, 1)), Some(0));
+        lab.wait(SECOND);
+    }
+    assert!(lab.next(&mut remote).is_none());
+    lab.wait(SECOND);
     assert_eq!(lab.next(&mut remote).unwrap().kind, kind::SUBSCRIBE);
 }
 

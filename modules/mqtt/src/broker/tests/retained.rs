@@ -32,6 +32,7 @@ impl Site {
     fn link(&mut self, retained: &[(&str, &str)]) -> Peer {
         let (remote, _) = answer(&mut self.lab);
         self.lab.send(&remote, &Packet::new(kind::CONNACK, &[1, 0]));
+        self.lab.wait(SECOND);
         self.lab.send(&remote, &Packet::new(kind::SUBACK, &[0, 1, 1]));
         for (topic, payload) in retained {
             let message = state(topic, payload, Qos::AtMostOnce);
