@@ -31,7 +31,11 @@ def cut(s: Subject, topic: str = STATE) -> None:
 def ends(s: Subject, topic: str = "#") -> tuple[Client, Client]:
     """Starts the remote broker, and returns a subscriber on each side."""
     s.start_far()
-    return s.reader(topic, AS_PUBLISHED), s.reader(topic, AS_PUBLISHED, port=s.far)
+    # With a full window, a broker would let messages of QoS 0 pass the others on their way to these subscribers.
+    near, far = (s.client(port=port, receive_maximum=1000) for port in (s.port, s.far))
+    for client in (near, far):
+        client.subscribe(topic, AS_PUBLISHED)
+    return near, far
 
 
 def exchange(s: Subject) -> None:
