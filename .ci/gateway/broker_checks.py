@@ -183,6 +183,8 @@ def defaults(lab: Lab) -> None:
     check("without any setting, other machines cannot connect", attempt(*command, "-h", lab.address("local")) != "")
     check("and the log says how to change that", "MQTT_USERNAME" in lab.logs("local"))
     check("the pod itself can", until("the bridge to localhost", lambda: "bridge own is connected" in lab.logs("own")))
+    events = "/api/v1/namespaces/default/events?fieldSelector=type%3DWarning"
+    check("a backlog on no claim causes an event", until("the event", lambda: "bridges' backlog" in str(lab.get(events))))
     check("an unknown restriction is refused", until("the refusal", lambda: "conf:3: plugin" in lab.logs("refused")))
     check("another unknown option warns", "pid_file" in lab.logs("site"))
 

@@ -163,7 +163,8 @@ impl Broker {
             all.push(Problem::new("MessagesRejected", Cause::Peer, message));
         }
         if let Some(topic) = &link.first_unselected
-            && self.log.backlog(link.session).messages > 0
+            && let Some(queue) = self.state.queues.get(&link.session)
+            && queue.taken.iter().any(|taken| taken.holder.is_none() && taken.not_before > self.state.now)
         {
             let message = format!(
                 "bridge {name} keeps messages of {topic}, which no line `topic` selects any more; restore that line, or \

@@ -355,7 +355,9 @@ impl Broker {
             }
             let (is_reliable, is_online) = (target.qos != Qos::AtMostOnce, self.is_online(target.queue));
             let is_kept = is_reliable || self.config.queue_qos0;
-            if !is_kept && !is_online && !(retains && self.must_queue_change(target.queue, message)) {
+            let is_wanted =
+                is_kept || is_online || (retains && self.must_queue_change(target.queue, message));
+            if !is_wanted {
                 continue;
             }
             let backlog = || self.log.backlog(target.queue);

@@ -95,6 +95,14 @@ pub enum Arrival {
     Drop,
 }
 
+/// Why the remote broker may have sent a retained message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Queue,
+    Repetition,
+    Live,
+}
+
 fn hash(value: &(impl Hash + ?Sized)) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
@@ -123,6 +131,13 @@ impl Synchronizer {
     pub fn take_subscription(&mut self, now: Duration) -> bool {
         if self.subscribe_at.take_if(|time| *time <= now).is_none() {
             return false;
+        }
+        for (topic, change) in &mut self.changes {
+            // The remote broker gets it before the subscription, so whatever that brings is no older.
+            if self.carried.get(&hash(topic.as_str())).is_some_and(|newest| *newest >= change.sequence) {
+                change.is_contested = false;
+                change.superseded.clear();
+            }
         }
         self.has_awaited_queue = true;
         self.is_resuming = true;
@@ -199,6 +214,15 @@ impl Synchronizer {
         *newest = sequence.max(*newest);
     }
 
+    /// Makes the next repetition send a topic's local state, which wins over this payload of the remote broker.
+    fn insist(&mut self, topic: &str, payload: &[u8]) {
+        self.carried.remove(&hash(topic));
+        if let Some(change) = self.changes.get_mut(topic) {
+            change.supersede(payload);
+            change.is_queued = false;
+        }
+    }
+
     /// The record of a topic's change; `None` if the memory for retained messages has no room for one.
     fn change(&mut self, topic: &str, budget: &Budget) -> Option<&mut Change> {
         let bytes = CHANGE_BYTES + topic.len();
@@ -219,10 +243,12 @@ impl Synchronizer {
 
 impl Change {
     fn supersede(&mut self, payload: &[u8]) {
+        let former = hash(payload);
+        self.superseded.retain(|other| *other != former);
         if self.superseded.len() >= MAX_SUPERSEDED {
             self.superseded.pop_front();
         }
-        self.superseded.push_back(hash(payload));
+        self.superseded.push_back(former);
     }
 }
 
@@ -270,18 +296,35 @@ impl Broker {
             own.note_carried(local_topic, known.sequence, retained.len());
             return Arrival::Drop;
         }
-        match own.changes.get_mut(local_topic) {
-            Some(change) if is_repetition && change.superseded.contains(&hash(packet.payload)) => {
+        if same.is_some() {
+            return Arrival::Publish;
+        }
+        let origin = match (is_repetition, may_be_queued) {
+            (true, _) => Origin::Repetition,
+            (false, true) => Origin::Queue,
+            (false, false) => Origin::Live,
+        };
+        let is_removed = !retained.contains_key(local_topic);
+        let Some(change) = own.changes.get(local_topic) else { return Arrival::Publish };
+        let is_former = origin == Origin::Repetition && change.superseded.contains(&hash(packet.payload));
+        if !is_former && !change.is_contested {
+            return Arrival::Publish;
+        }
+        match (origin, own.has_carried(local_topic, change.sequence)) {
+            // It may be older or newer than the change that has crossed it. Another subscription brings what counts.
+            (Origin::Repetition, true) => {
+                earliest(&mut self.timer, *own.subscribe_at.get_or_insert(now + QUIET));
                 Arrival::Drop
             }
-            Some(change) if change.is_contested && same.is_none() => {
-                // It may be newer than what the backlog has brought there, so the local value is sent once more.
-                change.supersede(packet.payload);
-                change.is_queued = false;
-                own.carried.remove(&hash(local_topic));
+            // The change is about to replace it.
+            (Origin::Repetition, false) => Arrival::Drop,
+            (Origin::Live, true) => Arrival::Publish,
+            // If it is older than the change, the subscription after the queue brings that back. It cannot bring a removal.
+            (Origin::Queue, true) if !is_removed => Arrival::Publish,
+            _ => {
+                own.insist(local_topic, packet.payload);
                 Arrival::PublishWithoutRetaining
             }
-            _ => Arrival::Publish,
         }
     }
 
@@ -349,7 +392,9 @@ impl Broker {
                     && bridge.is_two_way(&message.topic)
                     && let Some(change) = link.retained.change(&message.topic, &self.state.memory.retained)
                 {
-                    change.sequence = message.sequence;
+                    // Later changes of QoS 0 are in no queue.
+                    let present = self.state.retained.get(&message.topic);
+                    change.sequence = present.map_or(message.sequence, |retained| retained.sequence);
                     change.is_contested = true;
                 }
             }
@@ -429,6 +474,11 @@ impl Broker {
             sequence = self.state.retained.get(&message.topic).map_or(0, |retained| retained.sequence);
         }
         link.retained.note_carried(&message.topic, sequence, self.state.retained.len());
+        if let Some(change) = link.retained.changes.get_mut(&message.topic)
+            && change.sequence > sequence
+        {
+            change.supersede(&message.payload);
+        }
         if is_repetition {
             link.retained.repeated_at = Some(self.state.now);
         }

@@ -56,7 +56,8 @@ fn admits(settings: &Settings, user: &str, password: &str) -> bool {
 
 #[test]
 fn each_kind_of_bad_edit_is_reported_and_the_last_valid_version_outlives_restarts() {
-    let edits: [(fn(&Site), &str); 7] = [
+    type Edit = fn(&Site);
+    let edits: [(Edit, &str); 7] = [
         (|site| site.configure("max_queued_messages 1OOO"), "m.conf:5: max_queued_messages"),
         (|site| site.write("more/b.conf", "max_inflight_messages x"), "b.conf:1"),
         (|site| site.configure("listener 2\ncertfile @/none\nkeyfile @/none"), "/none"),

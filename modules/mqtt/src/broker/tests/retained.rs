@@ -1,17 +1,22 @@
 //! The retained messages on both sides of a bridge, through outages and restarts.
 
+use std::collections::BTreeMap;
+
 use super::bridge::{SECOND, answer, serve};
 use super::*;
 
 struct Site {
     lab: Lab,
     device: Peer,
+    /// The retained messages of the remote broker, and whether it keeps sessions.
+    theirs: BTreeMap<String, String>,
+    resumes: bool,
 }
 
 fn site(lines: &str) -> Site {
     let mut lab = Lab::new(&format!("connection cloud\naddress remote\nnotifications false\n{lines}"));
     let device = lab.connect(&clean("device"));
-    Site { lab, device }
+    Site { lab, device, theirs: BTreeMap::new(), resumes: true }
 }
 
 fn state(topic: &str, payload: &str, qos: Qos) -> Message {
@@ -28,35 +33,58 @@ impl Site {
         self.lab.publish(&mut self.device, &state(topic, payload, qos));
     }
 
-    /// Lets the bridge resume its session at a remote broker that has these retained messages.
-    fn link(&mut self, retained: &[(&str, &str)]) -> Peer {
+    fn link(&mut self) -> Peer {
         let (remote, _) = answer(&mut self.lab);
-        self.lab.send(&remote, &Packet::new(kind::CONNACK, &[1, 0]));
-        self.lab.wait(SECOND);
-        self.lab.send(&remote, &Packet::new(kind::SUBACK, &[0, 1, 1]));
-        for (topic, payload) in retained {
-            let message = state(topic, payload, Qos::AtMostOnce);
-            self.lab.send(&remote, &Packet::publish(Version::V311, &message, 0).unwrap());
-        }
+        self.lab.send(&remote, &Packet::new(kind::CONNACK, &[self.resumes.into(), 0]));
         remote
+    }
+
+    /// Retains a message at the remote broker, and sends it to the bridge.
+    fn set_remotely(&mut self, remote: &Peer, topic: &str, payload: &str, qos: Qos) {
+        self.theirs.insert(topic.to_owned(), payload.to_owned());
+        self.lab.send(remote, &Packet::publish(Version::V311, &state(topic, payload, qos), 1).unwrap());
+    }
+
+    /// The retained messages, which must be the same on both sides.
+    fn agreed(&mut self) -> Vec<String> {
+        let theirs: Vec<_> =
+            self.theirs.iter().map(|(topic, payload)| format!("{topic}={payload}")).collect();
+        assert_eq!(self.retained(), theirs);
+        theirs
     }
 
     /// What the remote broker gets within some seconds.
     fn sent(&mut self, remote: &mut Peer, seconds: u32) -> Vec<String> {
         let mut all = Vec::new();
         for _ in 0..seconds {
-            while let Some(packet) = self.lab.next(remote) {
-                if packet.kind == kind::PINGREQ {
-                    self.lab.send(remote, &Packet::new(kind::PINGRESP, &[]));
-                } else if packet.kind == kind::PUBLISH {
-                    let (message, id) = packet.message(Version::V311).unwrap();
-                    all.push(describe(&message));
-                    if id > 0 {
-                        self.lab.acknowledge(remote, kind::PUBACK, id);
-                    }
+            all.extend(self.exchange(remote));
+            self.lab.wait(SECOND);
+        }
+        all
+    }
+
+    /// Lets the remote broker handle what has come, and returns the messages among it.
+    fn exchange(&mut self, remote: &mut Peer) -> Vec<String> {
+        let mut all = Vec::new();
+        while let Some(packet) = self.lab.next(remote) {
+            if packet.kind == kind::PINGREQ {
+                self.lab.send(remote, &Packet::new(kind::PINGRESP, &[]));
+            } else if packet.kind == kind::SUBSCRIBE {
+                self.lab.send(remote, &Packet::new(kind::SUBACK, &[0, 1, 1]));
+                for (topic, payload) in self.theirs.clone() {
+                    self.set_remotely(remote, &topic, &payload, Qos::AtMostOnce);
+                }
+            } else if packet.kind == kind::PUBLISH {
+                let (message, id) = packet.message(Version::V311).unwrap();
+                all.push(describe(&message));
+                if message.retain {
+                    self.theirs.insert(message.topic, String::from_utf8(message.payload).unwrap());
+                    self.theirs.retain(|_, payload| !payload.is_empty());
+                }
+                if id > 0 {
+                    self.lab.acknowledge(remote, kind::PUBACK, id);
                 }
             }
-            self.lab.wait(SECOND);
         }
         all
     }
@@ -74,10 +102,10 @@ fn each_connection_brings_the_present_state_once_and_behind_the_backlog() {
     site.set("a", "1", Qos::AtLeastOnce);
     site.set("a", "2", Qos::AtMostOnce);
     site.set("b", "1", Qos::AtLeastOnce);
-    let mut remote = site.link(&[]);
+    let mut remote = site.link();
     assert_eq!(site.sent(&mut remote, 5), ["a=1", "b=1", "a=2"]);
     site.lab.leave(remote);
-    let mut remote = site.link(&[]);
+    let mut remote = site.link();
     assert_eq!(site.sent(&mut remote, 5), ["a=2", "b=1"]);
 }
 
@@ -87,19 +115,19 @@ fn a_removal_of_qos_0_arrives_after_an_outage_and_a_power_cut() {
     site.set("a", "1", Qos::AtLeastOnce);
     site.set("a", "", Qos::AtMostOnce);
     site.lab.crash();
-    let mut remote = site.link(&[]);
+    let mut remote = site.link();
     assert_eq!(site.sent(&mut remote, 5), ["a="]);
 }
 
 #[test]
 fn a_removal_is_repeated_only_if_it_went_into_a_dead_connection() {
     let mut site = site("topic # out 1");
-    let mut remote = site.link(&[]);
+    let mut remote = site.link();
     site.set("a", "1", Qos::AtMostOnce);
     site.set("a", "", Qos::AtMostOnce);
     for expected in [&["a="][..], &[]] {
         site.lab.leave(remote);
-        remote = site.link(&[]);
+        remote = site.link();
         assert_eq!(site.sent(&mut remote, 5), expected);
     }
 }
@@ -110,7 +138,7 @@ fn a_state_of_qos_0_does_not_pass_the_backlog_as_other_messages_do() {
     for payload in ["1", "2", "3"] {
         site.set("a", payload, Qos::AtLeastOnce);
     }
-    let mut remote = site.link(&[]);
+    let mut remote = site.link();
     site.set("a", "4", Qos::AtMostOnce);
     site.lab.publish(&mut site.device, &Message { qos: Qos::AtMostOnce, ..Message::new("live", "1") });
     assert_eq!(site.sent(&mut remote, 5), ["a=1", "live:1", "a=2", "a=3", "a=4"]);
@@ -119,50 +147,78 @@ fn a_state_of_qos_0_does_not_pass_the_backlog_as_other_messages_do() {
 #[test]
 fn of_a_two_way_topic_the_side_that_has_changed_wins() {
     for qos in [Qos::AtMostOnce, Qos::AtLeastOnce] {
-        let mut site = site("topic # both 1");
-        let mut remote = site.link(&[]);
-        for topic in ["both", "here", "neither", "removed", "there"] {
-            site.set(topic, "old", qos);
+        for (resumes, restarts) in [(true, false), (false, false), (true, true), (false, true)] {
+            let mut site = Site { resumes, ..site("topic # both 1") };
+            let mut remote = site.link();
+            for topic in ["both", "here", "neither", "removed", "there", "twice"] {
+                site.set(topic, "old", qos);
+            }
+            site.sent(&mut remote, 8);
+            site.lab.leave(remote);
+            for (topic, payload) in
+                [("both", "mine"), ("here", "mine"), ("removed", ""), ("twice", "1"), ("twice", "2")]
+            {
+                site.set(topic, payload, qos);
+            }
+            site.theirs.extend(["both", "there"].map(|topic| (topic.to_owned(), "theirs".to_owned())));
+            if restarts {
+                site.lab.wait(15 * SECOND);
+                site.lab.crash();
+            }
+            let mut watcher = site.lab.connect(&clean("watcher"));
+            site.lab.subscribe(&mut watcher, "#", Qos::AtMostOnce);
+            site.lab.drain(&mut watcher);
+            let mut remote = site.link();
+            site.sent(&mut remote, 10);
+            assert_eq!(site.agreed(), ["both=mine", "here=mine", "neither=old", "there=theirs", "twice=2"]);
+            let seen: Vec<_> = site.lab.drain(&mut watcher).iter().map(describe).collect();
+            assert_eq!(seen, ["there:theirs"], "{qos:?} {resumes} {restarts}");
         }
-        site.sent(&mut remote, 5);
-        site.lab.leave(remote);
-        site.set("both", "mine", qos);
-        site.set("here", "mine", qos);
-        site.set("removed", "", qos);
-        let mut watcher = site.lab.connect(&clean("watcher"));
-        site.lab.subscribe(&mut watcher, "#", Qos::AtMostOnce);
-        site.lab.drain(&mut watcher);
-        let theirs = [
-            ("both", "theirs"),
-            ("here", "old"),
-            ("neither", "old"),
-            ("removed", "old"),
-            ("there", "theirs"),
-        ];
-        let mut remote = site.link(&theirs);
-        assert_eq!(site.sent(&mut remote, 5), ["both=mine", "here=mine", "removed=", "both=mine"]);
-        assert_eq!(site.retained(), ["both=mine", "here=mine", "neither=old", "there=theirs"]);
-        let seen: Vec<_> = site.lab.drain(&mut watcher).iter().map(describe).collect();
-        assert_eq!(seen, ["both:theirs", "there:theirs"]);
     }
 }
 
 #[test]
-fn a_change_of_a_two_way_topic_still_wins_after_a_restart() {
-    let mut site = site("topic # both 1");
-    site.set("a", "1", Qos::AtMostOnce);
-    site.set("a", "2", Qos::AtMostOnce);
-    site.lab.wait(15 * SECOND);
-    site.lab.crash();
-    let mut remote = site.link(&[("a", "0")]);
-    assert_eq!(site.sent(&mut remote, 5).last().unwrap(), "a=2");
-    assert_eq!(site.retained(), ["a=2"]);
+fn a_remote_change_right_after_a_local_one_wins_at_any_time() {
+    for resumes in [true, false] {
+        for seconds in 0..6 {
+            for (answer, qos) in [("1", Qos::AtMostOnce), ("3", Qos::AtMostOnce), ("1", Qos::AtLeastOnce)] {
+                let mut site = Site { resumes, ..site("topic # both 1") };
+                let mut remote = site.link();
+                site.sent(&mut remote, seconds);
+                site.set("a", "1", qos);
+                site.set("a", "2", qos);
+                site.exchange(&mut remote);
+                site.set_remotely(&remote, "a", answer, qos);
+                site.sent(&mut remote, 10);
+                assert_eq!(site.agreed(), [format!("a={answer}")], "{resumes} {seconds} {qos:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_queued_remote_change_is_delivered_and_loses_to_a_local_one() {
+    for (mine, agreed) in [("mine", &["a=mine"][..]), ("", &[])] {
+        let mut site = site("topic # both 1");
+        let mut remote = site.link();
+        site.set("a", "old", Qos::AtLeastOnce);
+        site.sent(&mut remote, 8);
+        site.lab.leave(remote);
+        site.set("a", mine, Qos::AtLeastOnce);
+        site.lab.register("watcher", "$share/g/a");
+        let mut remote = site.link();
+        site.set_remotely(&remote, "a", "theirs", Qos::AtLeastOnce);
+        site.sent(&mut remote, 10);
+        assert_eq!(site.agreed(), agreed);
+        let mut watcher = site.lab.connect(&login("watcher"));
+        assert_eq!(describe(&site.lab.drain(&mut watcher)[0]), "a:theirs");
+    }
 }
 
 #[test]
 fn a_state_that_a_full_queue_has_missed_follows_later() {
     let mut site = site("topic # out 1\nmax_inflight_messages 1\nmax_queued_messages 1");
-    let mut remote = site.link(&[]);
+    let mut remote = site.link();
     for payload in ["1", "2", "3", "4"] {
         site.set("a", payload, Qos::AtLeastOnce);
     }
