@@ -75,6 +75,9 @@ def perform(name: str, subject: Subject) -> None:
         CASES[name].perform(subject)
     except (Failure, OSError, LookupError) as error:
         subject.see("the end of the case", f"{subject.name}: {error!r}")
+    # Mosquitto 2.0.11 may spin, and ignore SIGTERM, if the remote broker of a bridge with TLS ends before it.
+    if subject.name in subject.lab.processes:
+        subject.lab.kill(subject.name)
 
 
 def judge(name: str, ours: dict[str, object], theirs: dict[str, object]) -> list[str]:
