@@ -2,7 +2,7 @@
 
 It goes through an outage of the cloud, kills of the server at random moments, and a full disk. A reading counts as
 acknowledged when a subscriber of the gateway's broker has got it; all of those must reach the cloud, in order.
-So must its alarms. The script needs root.
+So must its alarms. The page's history must keep each minute that it has shown. The script needs root.
 """
 
 import argparse
@@ -15,6 +15,7 @@ import struct
 import subprocess
 import threading
 import time
+import urllib.request
 from pathlib import Path
 
 from day_lab import SERVER_ADDRESS, Lab, eventually, http_status
@@ -22,7 +23,7 @@ from harness import Failure, passed, run
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/gateway"
 CLOUD_PORT, METER_PORT = 11883, 11502
-# The first start compiles three modules, on a small server in a page file.
+# The first start compiles four modules, on a small server in a page file.
 FIRST_START = 1800
 
 
@@ -67,6 +68,7 @@ class Gateway:
 
     def __init__(self, lab: Lab) -> None:
         self.lab, self.server, self.work = lab, lab.server, lab.work
+        self.minutes: set[tuple[int, int]] = set()
 
     def start_peers(self) -> None:
         meter = socketserver.ThreadingTCPServer((SERVER_ADDRESS, METER_PORT), Meter)
@@ -95,10 +97,29 @@ class Gateway:
         eventually("an alarm in the cloud", lambda: "sites/1/alarms/meter/1 " in self.cloud.file.read_text(), FIRST_START)
         self.local = Subscriber(self.lab, "gateway", "-h", self.address("broker"), "-t", "modbus/+/+/readings", "-t", "alarms/#")
 
+    def history(self) -> set[tuple[int, int]]:
+        """The timestamps and watts of the page's chart; none if the page does not respond."""
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            with opener.open(f"http://{self.address('page')}:8080/history", timeout=30) as response:
+                return {(timestamp, watts) for timestamp, watts in json.load(response).get("meter/1", [])}
+        except OSError:
+            return set()
+
+    def check_history(self, what: str) -> None:
+        eventually("a minute in the history", self.history)
+        minutes = self.history()
+        if lost := sorted(self.minutes - minutes):
+            raise Failure(f"{what}: the history has lost the minutes {lost}")
+        if not all(1000 <= watts <= 2500 for _, watts in minutes):
+            raise Failure(f"{what}: the history has a power that the meter never had: {sorted(minutes)}")
+        self.minutes = minutes
+
     def check(self, what: str) -> None:
         """Checks that the gateway works, and that the cloud has every acknowledged reading."""
         self.local.await_more(3)
         eventually("the page", lambda: http_status(self.address("page"), 8080) == 200)
+        self.check_history(what)
         acknowledged, alarms = self.local.readings(), self.local.alarms()
         eventually("every acknowledged alarm in the cloud", lambda: alarms <= self.cloud.alarms())
         eventually("the last acknowledged reading in the cloud", lambda: acknowledged[-1] in self.cloud.readings())

@@ -1,4 +1,4 @@
-# A rule that raises an alarm while the power is too high, and a page with the latest readings.
+# A rule that raises an alarm while the power is too high, and a page with the latest readings and the last day.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -6,6 +6,7 @@ metadata:
 data:
   main.js: |
     import { publish } from "sampan";
+    import * as history from "./history.js";
     import page from "./index.html";
 
     const LIMIT = 2000;
@@ -23,8 +24,11 @@ data:
           await publish(`alarms/${meter}`, { overload, power: fields.power, timestamp }, { retain: true });
         }
         meters.set(meter, { fields, overload, timestamp });
+        if (fields.power !== undefined) history.add(meter, fields.power);
       },
     };
+
+    export const schedules = { "0 * * * * *": history.save };
 
     export function http(request) {
       switch (new URL(request.url).pathname) {
@@ -32,9 +36,68 @@ data:
           return new Response(page, { headers: { "content-type": "text/html; charset=utf-8" } });
         case "/readings":
           return Response.json(Object.fromEntries(meters));
+        case "/history":
+          return new Response(history.lastDay(), { headers: { "content-type": "application/json" } });
         default:
           return new Response("not found\n", { status: 404 });
       }
+    }
+  history.js: |
+    // The mean power of each minute, in SQLite on the claim. The flash card gets one transaction a minute.
+    import { problems, sqlite } from "sampan";
+
+    const DAY = 86400;
+    // The readings since the last save, by their meter.
+    const sums = new Map();
+    let database;
+
+    function open() {
+      database ??= sqlite.open("history");
+      // Each minute of the day has one row, which the next day replaces, so the file does not grow.
+      database.execute(`CREATE TABLE IF NOT EXISTS power (
+        meter TEXT, minute_of_day INTEGER, timestamp INTEGER, watts INTEGER, PRIMARY KEY (meter, minute_of_day)
+      ) WITHOUT ROWID`);
+      return database;
+    }
+
+    // Alarms must go on while the history fails, as it does on a full volume.
+    function attempt(work) {
+      try {
+        work(open());
+        problems.clear("HistoryFailed");
+      } catch (error) {
+        problems.report("HistoryFailed", `${error.message}; check the claim "rules"`);
+      }
+    }
+
+    // The node compiles SQLite at its first use. At the start, no reading waits for that.
+    attempt(() => {});
+
+    export function add(meter, watts) {
+      const { total = 0, count = 0 } = sums.get(meter) ?? {};
+      sums.set(meter, { total: total + watts, count: count + 1 });
+    }
+
+    export function save(time) {
+      const minute = Math.floor(time / 60000);
+      attempt((database) => database.transaction(() => {
+        for (const [meter, { total, count }] of sums) {
+          const row = [meter, minute % 1440, minute * 60, Math.round(total / count)];
+          database.execute("INSERT OR REPLACE INTO power VALUES (?, ?, ?, ?)", row);
+        }
+      }));
+      sums.clear();
+    }
+
+    // JSON with the pairs of timestamp and watts of each meter. As one string, they take little of the script's heap.
+    export function lastDay() {
+      const now = Date.now() / 1000;
+      const [{ json }] = open().execute(`
+        SELECT json_group_object(meter, json(points)) AS json FROM (
+          SELECT meter, json_group_array(json_array(timestamp, watts) ORDER BY timestamp) AS points
+          FROM power WHERE timestamp BETWEEN ? AND ? GROUP BY meter
+        )`, [now - DAY, now]);
+      return json;
     }
   index.html: |
     <!doctype html>
@@ -49,10 +112,19 @@ data:
       td { padding: 0.3rem 0; border-bottom: 1px solid #8884; }
       td + td { text-align: right; font-variant-numeric: tabular-nums; }
       .overload caption { color: #e33; }
+      figure { margin: 0 0 2rem; }
+      figcaption { font-weight: bold; }
+      svg { width: 100%; overflow: visible; font-size: 12px; fill: currentColor; }
+      svg line { stroke: #8884; }
+      svg path { fill: none; stroke: #28c; stroke-width: 2; stroke-linecap: round; stroke-linejoin: round; }
     </style>
     <h1>Gateway</h1>
     <p id="status"></p>
     <main></main>
+    <section id="charts"></section>
+    <template>
+      <figure><figcaption></figcaption><svg viewBox="0 0 480 190" role="img"></svg></figure>
+    </template>
     <script>
       const UNITS = { voltage: "V", current: "A", power: "W", energy: "Wh" };
 
@@ -80,10 +152,54 @@ data:
         }
         setTimeout(refresh, 1000);
       }
+
+      function chart([meter, points]) {
+        const figure = document.querySelector("template").content.cloneNode(true);
+        const svg = figure.querySelector("svg");
+        const title = `${meter}: power in the last 24 hours`;
+        figure.querySelector("figcaption").textContent = title;
+        svg.setAttribute("aria-label", title);
+        const draw = (name, attributes, text = "") => {
+          const shape = svg.appendChild(document.createElementNS(svg.namespaceURI, name));
+          for (const [key, value] of Object.entries(attributes)) shape.setAttribute(key, value);
+          shape.textContent = text;
+        };
+        const end = Math.max(Date.now() / 1000, points.at(-1)[0]);
+        const values = points.map(([, watts]) => watts);
+        const low = Math.floor(Math.min(0, ...values) / 1000) * 1000;
+        const high = Math.ceil(Math.max(1, ...values) / 1000) * 1000;
+        const x = (timestamp) => 480 - ((end - timestamp) / 86400) * 420;
+        const y = (watts) => 165 - ((watts - low) / (high - low)) * 150;
+        for (const watts of [low, (low + high) / 2, high]) {
+          draw("line", { x1: 60, x2: 480, y1: y(watts), y2: y(watts) });
+          draw("text", { x: 54, y: y(watts) + 4, "text-anchor": "end" }, `${watts.toLocaleString()} W`);
+        }
+        for (const hours of [24, 18, 12, 6, 0]) {
+          const timestamp = end - hours * 3600;
+          const label = new Date(timestamp * 1000).toLocaleTimeString([], { timeStyle: "short" });
+          draw("text", { x: x(timestamp), y: 185, "text-anchor": hours ? "middle" : "end" }, label);
+        }
+        // Minutes without a reading leave a gap, and a minute on its own is a dot.
+        const step = ([timestamp, watts], at) => `${timestamp - points[at - 1]?.[0] <= 60 ? "L" : "M"}${x(timestamp)},${y(watts)}h0`;
+        draw("path", { d: points.map(step).join("") });
+        return figure;
+      }
+
+      async function refreshCharts() {
+        const charts = document.querySelector("#charts");
+        try {
+          const meters = Object.entries(await (await fetch("history")).json());
+          charts.replaceChildren(...(meters.length ? meters.map(chart) : ["The chart begins at the next full minute."]));
+        } catch {
+          charts.textContent = "The history is not available.";
+        }
+        setTimeout(refreshCharts, 20000);
+      }
       refresh();
+      refreshCharts();
     </script>
 ---
-# Alarms wait here while the broker is away.
+# The history is kept here, and alarms wait here while the broker is away.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

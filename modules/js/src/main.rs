@@ -7,12 +7,14 @@ mod app;
 mod broker;
 mod cron;
 mod engine;
+mod exports;
 mod http;
 mod node;
 mod settings;
 mod source;
 mod spool;
 mod versions;
+mod zone;
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! The container's arguments and variables. An invalid one keeps it from starting.
+//! The container's arguments and variables. An invalid one keeps it from starting; an invalid `TZ` only fails what
+//! needs the local time.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
@@ -10,8 +11,11 @@ use sampan_guest::mqtt::wire::invalid;
 use sampan_mqtt_delivery::inbox::{self, Order, Policy};
 
 use crate::engine::Limits;
+use crate::zone::Zones;
 use crate::{broker, node};
 
+/// The data directory without a volume.
+pub const FALLBACK_DIRECTORY: &str = "/tmp";
 const DEFAULT_SCRIPT: &str = "/etc/scripts/main.js";
 /// The memory of the container without a script's heap and buffers.
 const BASE_BYTES: u64 = 1536 << 10;
@@ -21,6 +25,9 @@ pub struct Settings {
     pub directory: PathBuf,
     /// The name of the main module.
     pub file: String,
+    /// The data directory, if it is on a volume.
+    pub volume: Option<PathBuf>,
+    pub zones: Zones,
     pub port: u16,
     pub limits: Limits,
     pub broker: Option<broker::Settings>,
@@ -48,17 +55,25 @@ impl Settings {
             busy_timeout: duration("SAMPAN_JS_BUSY_TIMEOUT", 2)?,
             has_broker: false,
         };
-        let broker = read_broker(limits.body_bytes())?;
+        let volume =
+            variable("SAMPAN_JS_DATA_DIR").or_else(|| Path::new("/data").is_dir().then(|| "/data".into()));
+        let volume = volume.map(PathBuf::from);
+        let broker = read_broker(volume.as_deref(), limits.body_bytes())?;
         limits.has_broker = broker.is_some();
-        let (directory, file) = (directory.to_owned(), file.to_string_lossy().into_owned());
-        Ok(Self { directory, file, port: number("SAMPAN_JS_PORT", 1, u16::MAX, 8080)?, limits, broker })
+        Ok(Self {
+            directory: directory.to_owned(),
+            file: file.to_string_lossy().into_owned(),
+            volume,
+            zones: Zones::new(variable("TZ").as_deref()),
+            port: number("SAMPAN_JS_PORT", 1, u16::MAX, 8080)?,
+            limits,
+            broker,
+        })
     }
 }
 
-fn read_broker(message_bytes: usize) -> io::Result<Option<broker::Settings>> {
-    let volume =
-        variable("SAMPAN_JS_DATA_DIR").or_else(|| Path::new("/data").is_dir().then(|| "/data".into()));
-    let data = PathBuf::from(volume.as_deref().unwrap_or("/tmp"));
+fn read_broker(volume: Option<&Path>, message_bytes: usize) -> io::Result<Option<broker::Settings>> {
+    let data = volume.unwrap_or(Path::new(FALLBACK_DIRECTORY));
     // MQTT obliges brokers to accept only 23 letters and digits.
     let random_id = format!("js{:016x}", RandomState::new().hash_one(0));
     let Some(mut options) = Options::from_env(&random_id, data.join("outbox"))? else { return Ok(None) };

@@ -1,10 +1,12 @@
 //! The files of one version of a script: reading them, noticing a change, and showing the line of an error.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
+
+use crate::zone::items;
 
 /// As much as a ConfigMap holds.
 const MAX_BYTES: u64 = 1 << 20;
@@ -12,10 +14,12 @@ const MAX_BYTES: u64 = 1 << 20;
 const VERSION_LINK: &str = "..data";
 const MAX_FRAMES: usize = 10;
 const MAX_LINE_BYTES: usize = 160;
+const MAX_SUMMARY_BYTES: usize = 400;
 
-/// The contents of files by their names.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Source(pub BTreeMap<String, Vec<u8>>);
+/// The files as they are stored on the volume, so that storing them needs no copy in memory. It is a list of [`items`]:
+/// the name of the main module, each file's name and content in the order of the names, and a checksum.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Source(Vec<u8>);
 
 /// What changes when the files of a directory change.
 #[derive(Debug, PartialEq, Eq)]
@@ -48,22 +52,62 @@ fn list(directory: &Path) -> io::Result<Vec<(String, u64, Option<SystemTime>)>> 
 
 impl Source {
     /// Reads the files of a directory. They are of one version if its [`Stamp`] is the same before and after.
-    pub fn read(directory: &Path) -> io::Result<Self> {
-        let (mut source, files) = (Self::default(), list(directory)?);
-        if files.iter().map(|(_, bytes, _)| bytes).sum::<u64>() > MAX_BYTES {
+    pub fn read(directory: &Path, main: &str) -> io::Result<Self> {
+        let files = list(directory)?;
+        let total = files.iter().map(|(_, bytes, _)| bytes).sum::<u64>();
+        if total > MAX_BYTES {
             return Err(io::Error::other("the files have more than 1 MiB together"));
         }
-        for (name, ..) in files {
-            let content = fs::read(directory.join(&name))?;
-            source.0.insert(name, content);
+        let names: BTreeSet<_> = files.into_iter().map(|(name, ..)| name).collect();
+        // With the exact size, the buffer does not double at its last item.
+        let framing = names.iter().map(|name| name.len() + 8).sum::<usize>() + main.len() + 12;
+        let mut source = Self(Vec::with_capacity(total as usize + framing));
+        source.push(main.as_bytes());
+        for name in names {
+            source.push(name.as_bytes());
+            source.push(&fs::read(directory.join(&name))?);
         }
+        source.push(&crc32fast::hash(&source.0).to_le_bytes());
         Ok(source)
+    }
+
+    fn push(&mut self, item: &[u8]) {
+        self.0.extend((item.len() as u32).to_le_bytes());
+        self.0.extend(item);
+    }
+
+    /// Takes what [`Source::as_bytes`] has returned, unless it is damaged.
+    pub fn decode(bytes: Vec<u8>) -> Option<Self> {
+        let (content, last) = bytes.split_last_chunk::<8>()?;
+        let is_intact = items(last).next()? == crc32fast::hash(content).to_le_bytes();
+        is_intact.then_some(Self(bytes))
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub fn checksum(&self) -> u32 {
+        self.0.last_chunk().copied().map_or(0, u32::from_le_bytes)
+    }
+
+    /// The name of the main module.
+    pub fn main(&self) -> &str {
+        items(&self.0).next().and_then(|name| str::from_utf8(name).ok()).unwrap_or_default()
+    }
+
+    fn files(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        let mut items = items(&self.0).skip(1);
+        std::iter::from_fn(move || {
+            let (name, content) = items.next().zip(items.next())?;
+            Some((str::from_utf8(name).ok()?, content))
+        })
     }
 
     /// The text of a file in UTF-8, or in UTF-16 with a byte order mark.
     pub fn text(&self, name: &str) -> Result<String, String> {
-        let Some(bytes) = self.0.get(name) else {
-            let names: Vec<_> = self.0.keys().map(String::as_str).collect();
+        let Some((_, bytes)) = self.files().find(|(other, _)| *other == name) else {
+            let names: Vec<_> = self.files().map(|(name, _)| name).collect();
             return Err(format!(
                 "the file {name} does not exist; the script's directory has [{}]",
                 names.join(", ")
@@ -72,7 +116,7 @@ impl Source {
         let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
             char::decode_utf16(bytes.as_chunks().0.iter().map(|pair| unit(*pair))).map(Result::ok).collect()
         };
-        let text: Option<String> = match bytes.as_slice() {
+        let text: Option<String> = match bytes {
             [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
             [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
             [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest).ok().map(str::to_owned),
@@ -87,21 +131,56 @@ impl Source {
         let frames = stack.lines().filter_map(|frame| Some((frame.trim(), self.locate(frame)?)));
         for (frame, (name, number)) in frames.take(MAX_FRAMES) {
             if explanation.is_empty() {
-                let text = self.text(name).unwrap_or_default();
-                let line = text.lines().nth(number.saturating_sub(1)).unwrap_or_default().trim();
-                let line = line.get(..line.floor_char_boundary(MAX_LINE_BYTES)).unwrap_or_default();
-                let _ = write!(explanation, "\n    {name}:{number} | {line}");
+                explanation = self.show_line(name, number);
             }
             let _ = write!(explanation, "\n    {frame}");
         }
         explanation
     }
 
+    /// The first line of the main module that has this string in quotes, as [`Source::explain`] shows it; or nothing.
+    pub fn show_string(&self, string: &str) -> String {
+        let quoted = ['"', '\'', '`'].map(|quote| format!("{quote}{string}{quote}"));
+        let text = self.text(self.main()).unwrap_or_default();
+        let index = text.lines().position(|line| quoted.iter().any(|quoted| line.contains(quoted)));
+        index.map(|index| self.show_line(self.main(), index + 1)).unwrap_or_default()
+    }
+
+    fn show_line(&self, name: &str, number: usize) -> String {
+        let text = self.text(name).unwrap_or_default();
+        let line = text.lines().nth(number.saturating_sub(1)).unwrap_or_default().trim();
+        let line = line.get(..line.floor_char_boundary(MAX_LINE_BYTES)).unwrap_or_default();
+        format!("\n    {name}:{number} | {line}")
+    }
+
     /// The file and line of a frame such as `at name (main.js:3:14)`.
     fn locate<'a>(&self, frame: &'a str) -> Option<(&'a str, usize)> {
         let mut parts = frame.trim_end_matches(')').rsplit(['(', ' ']).next()?.split(':');
-        let name = parts.next().filter(|name| self.0.contains_key(*name))?;
+        let name = parts.next().filter(|name| self.files().any(|(other, _)| other == *name))?;
         Some((name, parts.next()?.parse().ok()?))
+    }
+}
+
+/// An error in one line, with its file and line number. The text of that line is left out, since it may have a password.
+pub fn summarize(error: &str) -> String {
+    let mut lines = error.lines();
+    let first = lines.next().unwrap_or_default();
+    let first = first.get(..first.floor_char_boundary(MAX_SUMMARY_BYTES)).unwrap_or_default();
+    match lines.find_map(|line| line.strip_prefix("    ")?.split_once(" | ")) {
+        Some((place, _)) => format!("{place}: {first}"),
+        None => first.to_owned(),
+    }
+}
+
+#[cfg(test)]
+impl Source {
+    /// These files, with the main module `main.js`.
+    pub fn of(files: &[(&str, impl AsRef<[u8]>)]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, content) in files {
+            fs::write(directory.path().join(name), content).unwrap();
+        }
+        Self::read(directory.path(), "main.js").unwrap()
     }
 }
 
@@ -110,8 +189,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn stored_files_return_whole_or_not_at_all() {
+        let source = Source::of(&[("main.js", "1"), ("empty", "")]);
+        let bytes = source.as_bytes();
+        assert_eq!(Source::decode(bytes.to_vec()).as_ref(), Some(&source));
+        assert_eq!(source.files().collect::<Vec<_>>(), [("empty", &b""[..]), ("main.js", b"1")]);
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.to_vec();
+            damaged[at] ^= 1;
+            for bytes in [damaged, bytes[..at].to_vec(), vec![0; at]] {
+                assert_eq!(Source::decode(bytes), None);
+            }
+        }
+    }
+
+    #[test]
     fn files_are_read_as_editors_save_them() {
-        let text = |bytes: &[u8]| Source([("a.js".to_owned(), bytes.to_vec())].into()).text("a.js");
+        let text = |bytes: &[u8]| Source::of(&[("a.js", bytes)]).text("a.js");
         for bytes in
             [&b"1\xc2\xb0"[..], b"\xef\xbb\xbf1\xc2\xb0", b"\xff\xfe1\0\xb0\0", b"\xfe\xff\x001\0\xb0"]
         {

@@ -18,6 +18,8 @@ pub struct Spool {
     /// Oldest first. A topic has two if a power failure has brought a removed one back.
     queues: Vec<Stored>,
     last_number: u64,
+    /// Whether messages were lost or left unread since this was last reset.
+    pub has_damage: bool,
 }
 
 struct Stored {
@@ -37,15 +39,19 @@ impl Spool {
         }
         numbers.sort_unstable();
         let last_number = numbers.last().copied().unwrap_or(0);
-        let mut spool = Self { directory, max_bytes, max_topics, queues: Vec::new(), last_number };
+        let mut spool =
+            Self { directory, max_bytes, max_topics, queues: Vec::new(), last_number, has_damage: false };
         for number in numbers {
             let path = spool.path(number);
-            match open_queue(&path, max_bytes) {
+            match open_queue(&path, max_bytes, &mut spool.has_damage) {
                 Ok((Some(Message { topic, .. }), queue)) => {
                     spool.queues.push(Stored { number, topic, queue })
                 }
                 Ok((None, _)) => spool.remove(number),
-                Err(why) => error!(target: "js", "failed to read the messages in {}: {why}", path.display()),
+                Err(why) => {
+                    error!(target: "js", "failed to read the messages in {}: {why}", path.display());
+                    spool.has_damage = true;
+                }
             }
         }
         Ok(spool)
@@ -82,7 +88,11 @@ impl Spool {
 
     /// The oldest message of a queue; `None` if all are damaged.
     pub fn first(&mut self, file: FileId) -> io::Result<Option<Message>> {
-        self.find(file).map_or(Ok(None), Queue::first)
+        let path = self.path(file.0);
+        let Some(stored) = self.queues.iter_mut().find(|stored| stored.number == file.0) else {
+            return Ok(None);
+        };
+        first_intact(&mut stored.queue, &path, &mut self.has_damage)
     }
 
     /// Removes the oldest message of a queue, and the queue if that was its last.
@@ -115,14 +125,23 @@ impl Spool {
 }
 
 /// Opens a queue, and finds a message that tells its topic.
-fn open_queue(path: &Path, max_bytes: u64) -> io::Result<(Option<Message>, Queue)> {
+fn open_queue(path: &Path, max_bytes: u64, has_damage: &mut bool) -> io::Result<(Option<Message>, Queue)> {
     let mut queue = Queue::open(path, max_bytes)?;
-    let message = match queue.first() {
+    let message = match first_intact(&mut queue, path, has_damage) {
         Ok(first) => first,
         // The first message is tried again when it is handled.
         Err(error) => Some(queue.first_readable()?.ok_or(error)?),
     };
     Ok((message, queue))
+}
+
+/// [`Queue::first`], which only logs the damage that it skips. That it has skipped some shows in its stored position.
+fn first_intact(queue: &mut Queue, path: &Path, has_damage: &mut bool) -> io::Result<Option<Message>> {
+    let position = || fs::read(path.join("head")).ok();
+    let before = position();
+    let first = queue.first();
+    *has_damage |= position() != before;
+    first
 }
 
 #[cfg(test)]
@@ -148,13 +167,16 @@ mod tests {
         for (topic, payload) in [("a", "1"), ("b", "x"), ("a", "2"), ("b", "y"), ("a", "3")] {
             push(&mut spool, topic, payload).unwrap();
         }
+        spool.first(FileId(1)).unwrap();
         spool.pop(FileId(1)).unwrap();
+        assert!(!spool.has_damage && !open().has_damage);
         let segment = spool.path(2).join(format!("{:020}.log", 0));
         let mut bytes = fs::read(&segment).unwrap();
         bytes[10] ^= 1;
         fs::write(segment, bytes).unwrap();
 
         let mut spool = open();
+        assert!(spool.has_damage);
         assert_eq!(spool.queues().collect::<Vec<_>>(), [(FileId(1), "a"), (FileId(2), "b")]);
         push(&mut spool, "a", "4").unwrap();
         assert_eq!([drain(&mut spool, 1), drain(&mut spool, 2)], ["234", "y"]);

@@ -1,27 +1,28 @@
 //! The script's session at the broker: its subscriptions, and the shell around its [`Inbox`]. A message is acknowledged
 //! when its call has ended and the broker has everything that was published until then, or when it is set aside.
 
+mod aside;
+mod health;
+mod session;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use log::{error, info, warn};
-use sampan_guest::mirrored;
-use sampan_guest::mqtt::wire::topic;
-use sampan_guest::mqtt::{
-    Acknowledge, Client, Delivery, Event, Message, Options, Qos, Receipt, Version, is_refusal,
-};
+use sampan_guest::mqtt::{Client, Delivery, Event, Message, Options, Receipt, Version, is_refusal};
 use sampan_guest::net::Pollable;
-use sampan_mqtt_delivery::inbox::{
-    self, ASSUMED_WINDOW, Action, Body, Disposition, FileId, Inbox, Key, Origin, Summary,
-};
+use sampan_guest::problems::Problem;
+use sampan_mqtt_delivery::inbox::{self, ASSUMED_WINDOW, Body, Disposition, Inbox, Key, Origin};
 
+use self::aside::summary;
+use self::health::{Health, Incident, Observed};
+use self::session::{open_client, read_filters};
 use crate::node;
 use crate::spool::Spool;
 
@@ -29,18 +30,12 @@ use crate::spool::Spool;
 pub const WINDOW: NonZeroU16 = NonZeroU16::new(1024).unwrap();
 /// The most events between two turns of the event loop.
 const BATCH: usize = 64;
-/// The most filters of earlier versions that are remembered.
-const MAX_DROPPED: usize = 64;
 /// So many rejected messages are logged one by one.
 const MAX_REPORTS: u64 = 16;
 /// The pause after the volume has failed or was full.
 const DISK_PAUSE: Duration = Duration::from_secs(5);
 /// The most bytes of the messages that are set aside.
 const SPOOL_BYTES: u64 = 16 << 20;
-/// About so many bytes are set aside with one sync.
-const GROUP_BYTES: usize = 64 << 10;
-/// The longest that one turn of the event loop goes on to set messages aside.
-const SPOOL_TIME: Duration = Duration::from_millis(500);
 /// How long a full inbox may keep the client from its pings and its outbox.
 const MAX_STALL: Duration = Duration::from_secs(3);
 
@@ -109,23 +104,19 @@ pub struct Broker {
     /// How many published messages the client has set aside, and the bytes that it had after the last event.
     rejected: u64,
     rejected_bytes: u64,
+    /// How many damaged parts of its outbox the client had skipped at the last look.
+    damaged: u64,
+    is_connected: bool,
+    birth: Option<Message>,
+    /// Of the last birth message.
+    birth_receipt: Option<Receipt>,
+    health: Health,
 }
 
 impl Broker {
     pub fn open(settings: Settings) -> io::Result<Self> {
-        let named = |error| {
-            io::Error::other(format!(
-                "failed to open the outbox {}: {error}",
-                settings.options.outbox.display()
-            ))
-        };
-        let mut client = Client::open(settings.options.clone()).map_err(named)?;
-        client.set_acknowledge(Acknowledge::Manually);
-        client.set_receive_maximum(WINDOW);
-        client.negotiate_version();
-        if let Err(error) = client.retry_rejected() {
-            warn!(target: "js", "failed to send again the messages that the broker has rejected: {error}");
-        }
+        let client = open_client(&settings.options)?;
+        let mut health = Health::new(&settings.options.address, Instant::now());
         let rejected_bytes = client.rejected();
         let dropped = read_filters(&settings.filters_file).unwrap_or_else(|error| {
             error!(
@@ -134,6 +125,7 @@ impl Broker {
                  until it gets a new client ID",
                 settings.filters_file.display()
             );
+            health.record(Incident::Damage, Instant::now());
             Vec::new()
         });
         let open = |directory: PathBuf| {
@@ -164,33 +156,12 @@ impl Broker {
             shed: 0,
             rejected: 0,
             rejected_bytes,
+            damaged: 0,
+            is_connected: false,
+            birth: None,
+            birth_receipt: None,
+            health,
         })
-    }
-
-    /// Changes the subscriptions to those that these valid filters need. Those that stay are not requested again, which
-    /// would repeat their retained messages.
-    pub fn subscribe(&mut self, filters: &[String]) -> io::Result<()> {
-        let mut old = mem::take(&mut self.subscriptions);
-        for filter in self.settings.inbox.subscriptions(filters) {
-            self.dropped.retain(|other| *other != filter);
-            let kept = old.iter().position(|(other, _)| *other == filter).map(|at| old.remove(at));
-            if kept.is_none() {
-                self.client.subscribe(&filter, self.settings.inbox.qos.unwrap_or(Qos::AtLeastOnce))?;
-            }
-            self.subscriptions.push(kept.unwrap_or((filter, Grant::Awaited)));
-        }
-        self.dropped.extend(old.into_iter().map(|(filter, _)| filter));
-        self.dropped.drain(..self.dropped.len().saturating_sub(MAX_DROPPED));
-        self.dropped.iter().try_for_each(|filter| self.client.unsubscribe(filter))?;
-        let listed = self.dropped.iter().chain(self.subscriptions.iter().map(|(filter, _)| filter));
-        let listed = listed.cloned().collect::<Vec<_>>().join("\0");
-        // The list never shrinks to nothing, so an empty one has nothing to replace.
-        if !listed.is_empty()
-            && let Err(error) = mirrored::write(&self.settings.filters_file, listed.as_bytes())
-        {
-            warn!(target: "js", "failed to write {}: {error}", self.settings.filters_file.display());
-        }
-        Ok(())
     }
 
     /// Whether the subscriptions let the container be ready. A script that serves HTTP may wait out an outage, but not
@@ -202,9 +173,42 @@ impl Broker {
         })
     }
 
+    /// What is wrong at this time.
+    pub fn problems(&mut self, now: Instant) -> Vec<Problem> {
+        self.record_outbox_damage(now);
+        if self.spool.as_mut().is_some_and(|spool| mem::take(&mut spool.has_damage)) {
+            self.health.record(Incident::Damage, now);
+        }
+        let filters_with = |wanted| {
+            let found = self.subscriptions.iter().filter(move |(_, grant)| *grant == wanted);
+            found.map(|(filter, _)| filter.as_str())
+        };
+        let observed = Observed {
+            policy: &self.settings.inbox.policy,
+            failing: self.inbox.failing().collect(),
+            refused_filters: filters_with(Grant::Refused).collect(),
+            awaits_subscription: self.is_connected && filters_with(Grant::Awaited).next().is_some(),
+            has_rejected: self.client.rejected() > 0,
+        };
+        self.health.problems(&observed, now)
+    }
+
+    /// Returns whether the client has skipped damage since the last call.
+    fn record_outbox_damage(&mut self, now: Instant) -> bool {
+        let has_grown = mem::replace(&mut self.damaged, self.client.damaged()) < self.client.damaged();
+        if has_grown {
+            self.health.record(Incident::Damage, now);
+        }
+        has_grown
+    }
+
     /// Stores messages in the outbox, all or none.
     pub fn publish(&mut self, messages: &[Message]) -> io::Result<()> {
-        self.receipt = Some(self.client.publish_all(messages)?);
+        let stored = self.client.publish_all(messages);
+        if stored.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::InvalidInput) {
+            self.health.record(Incident::OutboxFull, Instant::now());
+        }
+        self.receipt = Some(stored?);
         Ok(())
     }
 
@@ -282,83 +286,14 @@ impl Broker {
         self.finish(key, inbox::Outcome::Handled, now);
     }
 
-    /// Carries out what the inbox has decided.
-    fn act(&mut self, now: Instant) {
-        self.is_behind = false;
-        while let Some(action) = self.inbox.next_action(now) {
-            match action {
-                Action::Acknowledge(_, delivery) => self.client.acknowledge(delivery),
-                Action::Store(batch) => {
-                    self.set_aside(&batch, now);
-                    if now.elapsed() > SPOOL_TIME {
-                        self.is_behind = true;
-                        return;
-                    }
-                }
-                Action::Remove(key, file) => self.remove(key, file, now),
-                Action::Discarded(topic) => {
-                    error!(target: "js", "discarded a message from {topic}; SAMPAN_MQTT_DEAD_LETTER_TOPIC would keep it");
-                }
-                Action::Dropped(_) => {
-                    self.shed += 1;
-                    if self.shed.is_power_of_two() {
-                        warn!(target: "js", "discarded {} messages of QoS 0 so far: the handlers are too slow", self.shed);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Writes one group of the oldest message's topic to the volume. The inbox asks again for the rest.
-    fn set_aside(&mut self, batch: &[(Key, Arc<Message>)], now: Instant) {
-        let topic = batch.first().map_or("", |(_, oldest)| &oldest.topic);
-        let mut keys = Vec::new();
-        let mut messages = Vec::new();
-        let mut bytes = 0;
-        for (key, message) in batch.iter().filter(|(_, message)| message.topic == topic) {
-            keys.push(*key);
-            messages.push(&**message);
-            bytes += Summary::of(message).bytes;
-            if bytes >= GROUP_BYTES {
-                break;
-            }
-        }
-        let pushed = match &mut self.spool {
-            Some(spool) => spool.push(topic, &messages),
-            None => Err(io::Error::other("/data has no volume")),
-        };
-        let had_failed = mem::replace(&mut self.has_spool_failed, pushed.is_err());
-        match pushed {
-            Ok(file) => self.inbox.stored(keys.into_iter().map(|key| (key, file))),
-            Err(error) => {
-                if !had_failed {
-                    warn!(target: "js", "the messages of {topic} may hold up other topics: they cannot be set aside: {error}");
-                }
-                self.inbox.stored([]);
-                self.inbox.store_failed(now);
-            }
-        }
-    }
-
-    /// Removes the first message of a queue on the volume, and gives the next one its turn.
-    fn remove(&mut self, key: Key, file: FileId, now: Instant) {
-        let Some(spool) = &mut self.spool else { return };
-        let mut due = now;
-        if let Err(error) = spool.pop(file) {
-            error!(target: "js", "failed to remove a message that was set aside: {error}");
-            due += DISK_PAUSE;
-        }
-        if let Some((_, topic)) = spool.queues().find(|(other, _)| *other == file) {
-            self.inbox.refill(key, file, summary(topic), due);
-        }
-    }
-
     /// Talks to the broker until something happens, one of `others` is ready, or the time has passed.
     pub fn wait(&mut self, mut time: Duration, others: &[&Pollable]) {
         let now = Instant::now();
+        self.health.trying(now);
         // The inbox recognises only so many redeliveries, so finished messages are acknowledged first.
         if self.finished.is_empty() && self.inbox.wants_redelivery(Origin::Own, now) {
             self.client.reconnect();
+            self.is_connected = false;
             self.inbox.disconnected(Origin::Own);
         }
         if self.is_behind {
@@ -395,6 +330,9 @@ impl Broker {
     /// Sends what it can in this time, with the acknowledgements, and disconnects.
     pub fn close(mut self, time: Duration) {
         let deadline = Instant::now() + time;
+        // A connection that is made from now on is about to end.
+        self.birth = None;
+        self.publish_will();
         while self.client.backlog() > 0 && self.trouble.is_none() && Instant::now() < deadline {
             // Messages that arrive now stay unacknowledged.
             match self.client.poll_with(deadline.saturating_duration_since(Instant::now()), &[]) {
@@ -430,12 +368,21 @@ impl Broker {
         let is_kept = rejected_bytes > self.rejected_bytes;
         self.rejected_bytes = rejected_bytes;
         if !is_kept {
+            let now = Instant::now();
+            // The client says only in words what it has given up. An expiry is the publisher's wish.
+            let is_damage = self.record_outbox_damage(now);
+            if what.starts_with("a message from ") {
+                self.health.record(Incident::TooLarge, now);
+            } else if !is_damage && what.contains("; it is lost") {
+                self.health.record(Incident::Lost, now);
+            }
             return error!(target: "js", "gave up {what}");
         }
+        self.health.rejected(what);
         self.rejected += 1;
         // A forbidden topic may bring thousands.
         if self.rejected <= MAX_REPORTS || self.rejected.is_power_of_two() {
-            error!(target: "js", "set aside {what}; it is sent again at the next start, or before ({} so far)", self.rejected);
+            error!(target: "js", "set aside {what}; it is sent again at the next edit or start, or before ({} so far)", self.rejected);
         }
     }
 
@@ -466,6 +413,9 @@ impl Broker {
             Event::Connected => {
                 info!(target: "js", "connected to {address}");
                 self.trouble = None;
+                self.is_connected = true;
+                self.health.connected(Instant::now());
+                self.publish_birth();
                 self.is_refused = false;
                 self.inbox.window =
                     if self.client.version() == Version::V5 { WINDOW.get() } else { ASSUMED_WINDOW };
@@ -474,8 +424,13 @@ impl Broker {
                 }
             }
             Event::Disconnected(error) => {
-                self.is_refused |= is_refusal(&error);
-
+                self.is_connected = false;
+                if is_refusal(&error) {
+                    self.is_refused = true;
+                    self.health.refused(&error.to_string(), Instant::now());
+                } else {
+                    self.health.failed(&error.to_string(), Instant::now());
+                }
                 self.inbox.disconnected(Origin::Own);
                 if self.trouble.replace(error.to_string()) != self.trouble {
                     warn!(target: "js", "no connection to {address}: {error}");
@@ -494,20 +449,4 @@ impl Broker {
             }
         }
     }
-}
-
-/// What the inbox keeps of the messages of a topic that are set aside.
-fn summary(topic: &str) -> Summary {
-    Summary::of(&Message::new(topic, []))
-}
-
-/// The filters that an earlier container has listed.
-fn read_filters(path: &Path) -> io::Result<Vec<String>> {
-    let Some(bytes) = mirrored::read(path)? else { return Ok(Vec::new()) };
-    let text = String::from_utf8(bytes).map_err(io::Error::other)?;
-    let filters: Vec<_> = text.split('\0').map(str::to_owned).collect();
-    if !filters.iter().all(|filter| topic::is_filter(filter)) {
-        return Err(io::Error::other("it is damaged"));
-    }
-    Ok(filters)
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Read as _;
 use std::io::Write as _;
 use std::net::TcpListener;
+use std::path::Path;
 
 use sampan_guest::mqtt::wire::{DUPLICATE, Packet, kind};
 
@@ -92,6 +93,9 @@ fn a_script_with_http_is_ready_in_an_outage_but_not_after_a_refusal() {
             broker.wait(Duration::from_millis(10), &[]);
         }
         assert_eq!(broker.is_ready(true), expected, "{login} {subscription}");
+        let problems = broker.problems(Instant::now());
+        let has_refusal = problems.iter().any(|problem| problem.reason == "SubscriptionRefused");
+        assert_eq!(has_refusal, subscription == 0x87, "{problems:?}");
         broker.handle(Event::Disconnected(io::ErrorKind::TimedOut.into()));
         assert_eq!((broker.is_ready(true), broker.is_ready(false)), (expected, false));
         broker.handle(Event::Connected);

@@ -10,13 +10,16 @@ use rquickjs::context::EvalOptions;
 use rquickjs::{Coerced, Ctx, Exception, IntoJs as _, Value};
 use sampan_guest::mqtt::Version;
 use sampan_guest::mqtt::wire::Packet;
+use sampan_guest::problems::{Cause, Problem};
 use sampan_guest::{Store, config};
 
 use super::heap::Usage;
+use super::sqlite::Databases;
 use super::value::{Arguments, Plain};
-use super::{Action, CallId, Limits, Operation};
+use super::{Action, CallId, Limits, Operation, crypto};
 use crate::http::Outgoing;
 use crate::source::Source;
+use crate::zone::{self, Zones};
 
 /// The longest text in the log.
 const MAX_LOG_BYTES: usize = 8 << 10;
@@ -24,17 +27,26 @@ const MAX_LOG_BYTES: usize = 8 << 10;
 const MAX_DELAY_MILLIS: f64 = i32::MAX as f64;
 /// What a message costs in memory beside its packet.
 const MESSAGE_OVERHEAD: usize = 128;
+/// The most problems of a script. The node keeps 16, and the container's own must fit too.
+const MAX_PROBLEMS: usize = 8;
+/// The node keeps so much of a problem's message.
+const MAX_PROBLEM_BYTES: usize = 1024;
+/// The most random bytes of one call, as in browsers.
+const MAX_RANDOM_BYTES: i64 = 65_536;
 
 /// The state that the engine shares with the functions that JavaScript calls.
 pub struct Host {
     pub source: Rc<Source>,
     pub limits: Limits,
+    pub zones: Rc<Zones>,
     pub heap: Rc<Usage>,
     /// When the running code is interrupted.
     pub deadline: Cell<Instant>,
     pub is_interrupted: Cell<bool>,
     /// The call for which the code runs: the one that has started the operation that has woken it.
     pub current: Cell<Option<CallId>>,
+    pub has_used_surroundings: Cell<bool>,
+    pub databases: RefCell<Databases>,
     pub state: RefCell<State>,
 }
 
@@ -48,6 +60,7 @@ pub struct State {
     pub operations: BTreeMap<Operation, Pending>,
     /// Rejected promises without a handler so far: a hash of each, and its error.
     pub rejections: Vec<(u64, String)>,
+    pub problems: Vec<Problem>,
 }
 
 pub struct Pending {
@@ -68,7 +81,7 @@ impl Host {
                 Plain::Undefined
             }
             (name, values) => {
-                let is_kept = matches!(name, "publish" | "fetch" | "set" | "succeed");
+                let is_kept = matches!(name, "publish" | "fetch" | "set" | "execute" | "succeed");
                 let max_bytes = if is_kept { self.limits.body_bytes() } else { self.limits.heap_bytes / 2 };
                 let values: Result<Vec<_>, _> =
                     values.iter().map(|value| Plain::read(value, max_bytes)).collect();
@@ -89,16 +102,103 @@ impl Host {
             }
             "succeed" => self.finish(CallId(arguments.integer()? as u64), Ok(arguments.0.collect())),
             "timer" | "cancel" | "publish" | "fetch" => self.operate(name, arguments)?,
+            "isUtc" => return Ok(Plain::Number(u8::from(self.zones.is_utc()).into())),
+            "maxBytes" => return Ok(Plain::Number(self.limits.body_bytes() as f64)),
+            "rollBack" => self.databases.borrow_mut().roll_back(&arguments.text()?),
             // QuickJS checks the time only after thousands of steps, which is long if each of them waits for the disk.
             _ if Instant::now() > self.deadline.get() => return Err(self.limits.busy_error()),
             "log" => log(&arguments.text()?, arguments.text()?),
-            "config" => {
-                let value = config::get(&arguments.text()?).map_err(|error| error.to_string())?;
-                return Ok(value.map_or(Plain::Undefined, Plain::Text));
+            "offset" => {
+                let time = arguments.number()?;
+                let zone = self.zones.get(arguments.optional(Arguments::text)?.as_deref())?;
+                return Ok(Plain::Number(f64::from(zone::offset_seconds(&zone, time)) * 1000.0));
             }
-            _ => return use_store(name, arguments).map_err(|why| format!("the store failed: {why}")),
+            "random" => {
+                let count = arguments.integer()?.clamp(0, MAX_RANDOM_BYTES);
+                return crypto::random(count as usize).map(Plain::Bytes);
+            }
+            "hash" => {
+                let algorithm = arguments.text()?;
+                let data = arguments.bytes()?;
+                let key = arguments.optional(Arguments::bytes)?;
+                return crypto::hash(&algorithm, &data, key.as_deref()).map(Plain::Bytes);
+            }
+            "report" => self.report(arguments)?,
+            "clear" => {
+                let reason = arguments.text()?;
+                self.state.borrow_mut().problems.retain(|problem| problem.reason != reason);
+            }
+            _ => {
+                self.has_used_surroundings.set(true);
+                return self.use_surroundings(name, arguments);
+            }
         }
         Ok(Plain::Undefined)
+    }
+
+    fn use_surroundings(&self, name: &str, mut arguments: Arguments) -> Result<Plain, String> {
+        match name {
+            "config" => {
+                let value = config::get(&arguments.text()?).map_err(|error| error.to_string())?;
+                Ok(value.map_or(Plain::Undefined, Plain::Text))
+            }
+            "open" | "execute" | "begin" | "commit" => {
+                self.use_database(name, arguments).map_err(|why| format!("SQLite failed: {why}"))
+            }
+            _ => use_store(name, arguments).map_err(|why| format!("the store failed: {why}")),
+        }
+    }
+
+    fn use_database(&self, name: &str, mut arguments: Arguments) -> Result<Plain, String> {
+        let databases = &mut *self.databases.borrow_mut();
+        let database = arguments.text()?;
+        let began = Instant::now();
+        let opened = databases.open(&database);
+        // The node may have compiled SQLite meanwhile, which takes minutes on a small one and is not the script's fault.
+        self.extend_deadlines(began.elapsed());
+        opened?;
+        match name {
+            "execute" => return databases.execute(&database, &arguments.text()?, arguments.0.collect()),
+            "begin" => databases.begin(&database)?,
+            "commit" => databases.commit(&database)?,
+            _ => {}
+        }
+        Ok(Plain::Undefined)
+    }
+
+    fn extend_deadlines(&self, time: Duration) {
+        self.deadline.set(self.deadline.get() + time);
+        for deadline in self.state.borrow_mut().calls.values_mut() {
+            *deadline += time;
+        }
+    }
+
+    /// Begins a problem of the script, or replaces the one with its reason.
+    fn report(&self, mut arguments: Arguments) -> Result<(), String> {
+        let reason = arguments.text()?;
+        let is_word = reason.starts_with(|first: char| first.is_ascii_uppercase())
+            && reason.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        if !is_word || reason.len() > 64 {
+            return Err(
+                "invalid reason: expected a word such as SensorSilent, of at most 64 characters".into()
+            );
+        }
+        let mut message = arguments.text()?;
+        message.truncate(message.floor_char_boundary(MAX_PROBLEM_BYTES));
+        message.shrink_to_fit();
+        let cause = match arguments.text()?.as_str() {
+            "settings" => Cause::Settings,
+            "peer" => Cause::Peer,
+            "other" => Cause::Other,
+            _ => return Err("invalid cause: expected settings, peer or other".into()),
+        };
+        let problems = &mut self.state.borrow_mut().problems;
+        problems.retain(|problem| problem.reason != reason);
+        if problems.len() >= MAX_PROBLEMS {
+            return Err(format!("more than {MAX_PROBLEMS} problems"));
+        }
+        problems.push(Problem::new(reason, cause, message));
+        Ok(())
     }
 
     fn operate(&self, name: &str, mut arguments: Arguments) -> Result<(), String> {
@@ -133,6 +233,7 @@ impl Host {
                 state.actions.push(Action::Publish(operation, message));
             }
             _ => {
+                self.has_used_surroundings.set(true);
                 let (method, scheme, host) = (arguments.text()?, arguments.text()?, arguments.text()?);
                 let (path, headers, body) = (arguments.text()?, arguments.pairs()?, arguments.bytes()?);
                 state
@@ -177,6 +278,13 @@ fn library<'js>(ctx: &Ctx<'js>, name: &str) -> rquickjs::Result<Value<'js>> {
         "text" => include_str!("../web/text.js"),
         "url" => include_str!("../web/url.js"),
         "http" => include_str!("../web/http.js"),
+        "form" => include_str!("../web/form.js"),
+        "console" => include_str!("../web/console.js"),
+        "crypto" => include_str!("../web/crypto.js"),
+        "clone" => include_str!("../web/clone.js"),
+        "date" => include_str!("../web/date.js"),
+        "locale" => include_str!("../web/locale.js"),
+        "sqlite" => include_str!("../web/sqlite.js"),
         _ => include_str!("../web/fetch.js"),
     };
     let mut options = EvalOptions::default();

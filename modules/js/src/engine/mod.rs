@@ -4,12 +4,16 @@
 //! Each runtime has its own allocator and deadline. The globals of the web are JavaScript that is compiled at first
 //! use: as Rust, they would add to what a small node must compile.
 
+mod crypto;
 mod heap;
 mod host;
 mod imports;
+mod sqlite;
 #[cfg(test)]
 mod tests;
 mod value;
+#[cfg(test)]
+mod web_tests;
 
 use std::cell::Cell;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -20,6 +24,7 @@ use humantime::format_duration;
 use rquickjs::function::Rest;
 use rquickjs::{Context, Ctx, Function, Module, Runtime, Value};
 use sampan_guest::mqtt::Message;
+use sampan_guest::problems::Problem;
 
 use self::heap::{Heap, Usage};
 use self::host::Host;
@@ -27,6 +32,7 @@ use self::imports::{BUILT_IN, Imports};
 pub use self::value::{Arguments, Plain};
 use crate::http::Outgoing;
 use crate::source::Source;
+use crate::zone::Zones;
 
 /// QuickJS measures the stack in linear memory. The node's own stack of 512 KiB grows several times as fast, and its
 /// overflow would end the container. Unoptimised native code has far larger frames.
@@ -91,7 +97,7 @@ impl Limits {
 
 impl Script {
     /// Creates the runtime. The call `load` then runs the script's files.
-    pub fn new(source: Rc<Source>, limits: Limits) -> rquickjs::Result<Self> {
+    pub fn new(source: Rc<Source>, limits: Limits, zones: Rc<Zones>) -> rquickjs::Result<Self> {
         let heap = Rc::new(Usage { limit: Cell::new(usize::MAX), ..Usage::default() });
         let runtime = Runtime::new_with_alloc(Heap(heap.clone()))?;
         runtime.set_max_stack_size(STACK_BYTES);
@@ -99,10 +105,13 @@ impl Script {
         let host = Rc::new(Host {
             source,
             limits,
+            zones,
             heap,
             deadline: Cell::new(Instant::now()),
             is_interrupted: Cell::default(),
             current: Cell::default(),
+            has_used_surroundings: Cell::default(),
+            databases: Default::default(),
             state: Default::default(),
         });
         let context = Context::full(&runtime)?;
@@ -123,6 +132,16 @@ impl Script {
 
     pub fn source(&self) -> Rc<Source> {
         self.host.source.clone()
+    }
+
+    /// The problems that the script has reported.
+    pub fn problems(&self) -> Vec<Problem> {
+        self.host.state.borrow().problems.clone()
+    }
+
+    /// Whether it has read something that can change without an edit: the configuration, a store, a database, a response.
+    pub fn has_used_surroundings(&self) -> bool {
+        self.host.has_used_surroundings.get()
     }
 
     pub fn heap_bytes(&self) -> usize {
@@ -207,6 +226,7 @@ impl Script {
             let values =
                 [Plain::Text(kind.to_owned()), Plain::Number(number as f64)].into_iter().chain(values);
             self.failure = self.context.with(|ctx| run(&ctx, &self.host, values.collect())).err();
+            self.host.databases.borrow_mut().roll_back_all();
             self.check_heap();
             let state = &mut *self.host.state.borrow_mut();
             state.actions.extend(state.rejections.drain(..).map(|(_, why)| Action::Uncaught(why)));

@@ -1,8 +1,11 @@
 //! Scripts in the real engine, without a node.
 
-use super::*;
+use sampan_guest::problems::Cause;
 
-const LIMITS: Limits = Limits {
+use super::*;
+use crate::exports::Exports;
+
+pub const LIMITS: Limits = Limits {
     heap_bytes: 2 << 20,
     call_timeout: Duration::from_secs(600),
     busy_timeout: Duration::from_secs(600),
@@ -11,9 +14,11 @@ const LIMITS: Limits = Limits {
 const CALL: CallId = CallId(1);
 
 fn load(files: &[(&str, &str)], limits: Limits) -> Result<Script, String> {
-    let source =
-        Source(files.iter().map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec())).collect());
-    let mut script = Script::new(Rc::new(source), limits).unwrap();
+    load_in(None, files, limits)
+}
+
+fn load_in(zone: Option<&str>, files: &[(&str, &str)], limits: Limits) -> Result<Script, String> {
+    let mut script = Script::new(Rc::new(Source::of(files)), limits, Rc::new(Zones::new(zone))).unwrap();
     script.call(CALL, "load", vec![Plain::Text("main.js".into())]);
     result(&mut script).map(|_| script)
 }
@@ -27,9 +32,14 @@ fn result(script: &mut Script) -> Result<Vec<Plain>, String> {
 
 /// A script whose handler responds with the value of the code in the request.
 fn console(limits: Limits) -> Script {
+    console_in(None, limits)
+}
+
+/// The same with a value of `TZ`.
+pub fn console_in(zone: Option<&str>, limits: Limits) -> Script {
     let main = "import * as sampan from 'sampan';\nconst kept = [];\n\
                 export const http = async (request) => Response.json(await eval(await request.text()) ?? null);";
-    load(&[("main.js", main)], limits).unwrap()
+    load_in(zone, &[("main.js", main)], limits).unwrap()
 }
 
 fn begin(script: &mut Script, code: &str) {
@@ -41,7 +51,7 @@ fn response(script: &mut Script) -> Result<String, String> {
     result(script).map(|mut values| Arguments(values.split_off(2).into_iter()).text().unwrap())
 }
 
-fn evaluate(script: &mut Script, code: &str) -> Result<String, String> {
+pub fn evaluate(script: &mut Script, code: &str) -> Result<String, String> {
     begin(script, code);
     response(script)
 }
@@ -51,8 +61,51 @@ fn exports_that_are_not_handlers_are_named() {
     let main = "export const message = {}, messages = {}, schedule = {}, schedules = {}, http = () => {}; export default 1;";
     let mut script = load(&[("main.js", main)], LIMITS).unwrap();
     script.call(CALL, "load", vec![Plain::Text("main.js".into())]);
-    let exports = crate::versions::Exports::read(result(&mut script).unwrap(), 0).unwrap();
-    assert_eq!(exports.unknown, ["default", "message", "schedule"]);
+    assert_eq!(exports(&mut script).unwrap().unknown, ["default", "message", "schedule"]);
+}
+
+fn exports(script: &mut Script) -> Result<Exports, String> {
+    Exports::read(result(script)?, &script.source(), &Zones::new(None), 0)
+}
+
+#[test]
+fn exports_are_checked_and_a_mistake_has_its_line() {
+    let read = |main| {
+        let mut script = load(&[("main.js", main)], LIMITS)?;
+        script.call(CALL, "load", vec![Plain::Text("main.js".into())]);
+        exports(&mut script)
+    };
+    let presence =
+        read("export const birth = { topic: 's', payload: { up: 1 }, retain: true };").unwrap().presence;
+    assert_eq!(presence.will, None);
+    assert_eq!(presence.birth, Some(Message { retain: true, ..Message::new("s", "{\"up\":1}") }));
+    for (main, expected) in [
+        ("export const will = 'a';", "must be an object with a topic"),
+        ("export const will = { topic: 'a', retained: true };", "unknown field \"retained\""),
+        ("export const will = { topic: 'a', qos: 3 };", "invalid export \"will\": invalid qos"),
+        ("export const messages = {\n'a/#/b'() {} };", "main.js:2: invalid topic filter"),
+        ("\n\nexport const schedules = { 'TZ=Mars @daily'() {} };", "main.js:3: invalid schedule"),
+    ] {
+        let summary = crate::source::summarize(&read(main).err().unwrap());
+        assert!(summary.contains(expected), "{main}: {summary}");
+    }
+}
+
+#[test]
+fn a_script_reports_and_clears_its_problems() {
+    let mut script = console(LIMITS);
+    let code = "const { report, clear } = sampan.problems;\
+                report('A', 'one'); report('B', 'two'); report('A', 'three', { cause: 'peer' }); clear('B')";
+    evaluate(&mut script, code).unwrap();
+    assert_eq!(script.problems(), [Problem::new("A", Cause::Peer, "three")]);
+    for (code, expected) in [
+        ("sampan.problems.report('no word', '')", "invalid reason"),
+        ("sampan.problems.report('A', '', { cause: 'me' })", "invalid cause"),
+        ("sampan.problems.report('A', '', 'peer')", "the only option"),
+        ("for (let n = 0; ; n++) sampan.problems.report('P' + n, '')", "more than 8 problems"),
+    ] {
+        assert!(evaluate(&mut script, code).unwrap_err().contains(expected), "{code}");
+    }
 }
 
 #[test]

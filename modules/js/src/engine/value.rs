@@ -1,16 +1,24 @@
 //! The values that cross between Rust and JavaScript. One type for all of them keeps the module small.
 
-use rquickjs::{Array, Ctx, IntoJs, TypedArray, Value};
+use rquickjs::{Array, BigInt, Ctx, IntoJs, TypedArray, Value};
 use sampan_guest::mqtt::{Message, Properties, Qos};
+
+/// The largest integer up to which a number of JavaScript has all.
+pub const MAX_SAFE_INTEGER: u64 = (1 << 53) - 1;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Plain {
     #[default]
     Undefined,
+    /// Only towards JavaScript, whose null arrives as `Undefined`.
+    Null,
     Number(f64),
+    BigInt(i64),
     Text(String),
     Bytes(Vec<u8>),
     Texts(Vec<String>),
+    /// Only towards JavaScript.
+    List(Vec<Plain>),
 }
 
 /// The arguments of a call, which are taken in their order. An error is the message of a `TypeError`.
@@ -25,6 +33,8 @@ impl Plain {
         };
         if let Some(number) = value.as_number() {
             Ok(Self::Number(number))
+        } else if let Some(number) = value.as_big_int() {
+            number.clone().to_i64().map(Self::BigInt).map_err(|_| "invalid BigInt".into())
         } else if let Some(text) = value.as_string() {
             let text = text.clone().to_cstring().map_err(|_| "out of memory")?;
             check(text.as_bytes().len())?;
@@ -76,13 +86,16 @@ impl<'js> IntoJs<'js> for Plain {
     fn into_js(self, ctx: &Ctx<'js>) -> rquickjs::Result<Value<'js>> {
         match self {
             Self::Undefined => Ok(Value::new_undefined(ctx.clone())),
+            Self::Null => Ok(Value::new_null(ctx.clone())),
+            Self::BigInt(number) => BigInt::from_i64(ctx.clone(), number).map(BigInt::into_value),
             Self::Number(number) => Ok(Value::new_number(ctx.clone(), number)),
             Self::Text(text) => text.into_js(ctx),
             // A copy, so that the bytes count against the heap's limit.
             Self::Bytes(bytes) => TypedArray::<u8>::new_copy(ctx.clone(), bytes).map(TypedArray::into_value),
-            Self::Texts(texts) => {
+            Self::Texts(texts) => Self::List(texts.into_iter().map(Self::Text).collect()).into_js(ctx),
+            Self::List(items) => {
                 let array = Array::new(ctx.clone())?;
-                texts.into_iter().enumerate().try_for_each(|(at, text)| array.set(at, text))?;
+                items.into_iter().enumerate().try_for_each(|(at, item)| array.set(at, item))?;
                 Ok(array.into_value())
             }
         }
@@ -91,7 +104,7 @@ impl<'js> IntoJs<'js> for Plain {
 
 impl Arguments {
     /// The next argument, unless it is undefined.
-    fn optional<T>(&mut self, take: fn(&mut Self) -> Result<T, String>) -> Result<Option<T>, String> {
+    pub fn optional<T>(&mut self, take: fn(&mut Self) -> Result<T, String>) -> Result<Option<T>, String> {
         if matches!(self.0.as_slice().first(), None | Some(Plain::Undefined)) {
             self.0.next();
             return Ok(None);

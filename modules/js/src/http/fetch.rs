@@ -9,7 +9,18 @@ use wasip2::http::types::{
 use wasip2::io::poll::Pollable;
 use wasip2::io::streams::{InputStream, OutputStream, StreamError};
 
-use super::{Outgoing, READ_BYTES, Response, is_managed, write};
+use super::{Outgoing, READ_BYTES, Response, encoding, is_managed, write};
+
+/// Many services refuse a request without a user agent.
+const USER_AGENT: &str = "sampan-js";
+
+/// Why a request has no response.
+pub enum FetchError {
+    /// The server cannot be reached, or has broken off.
+    Outage(String),
+    /// The request or the response is one that another attempt would not change.
+    Refused(String),
+}
 
 /// Streams must be dropped before their bodies.
 pub struct Fetch {
@@ -34,7 +45,7 @@ impl Fetch {
     }
 
     /// Sends and receives what is possible now. Returns the response when it is complete.
-    pub fn advance(&mut self, max_bytes: usize) -> Result<Option<Response>, String> {
+    pub fn advance(&mut self, max_bytes: usize) -> Result<Option<Response>, FetchError> {
         // If sending fails, the response has the cause.
         if let Some((stream, body, _)) =
             self.upload.take_if(|(stream, _, bytes)| write(stream, bytes).unwrap_or(true))
@@ -44,9 +55,11 @@ impl Fetch {
         }
         match self.receive(max_bytes) {
             Ok(None) if Instant::now() >= self.deadline => {
-                Err(failure(&self.host, "no response within SAMPAN_JS_TIMEOUT"))
+                Err(FetchError::Outage(failure(&self.host, "no response within SAMPAN_JS_TIMEOUT")))
             }
-            result => result.map_err(|why| failure(&self.host, &why)),
+            Ok(response) => Ok(response),
+            Err(FetchError::Outage(why)) => Err(FetchError::Outage(failure(&self.host, &why))),
+            Err(FetchError::Refused(why)) => Err(FetchError::Refused(failure(&self.host, &why))),
         }
     }
 
@@ -58,16 +71,22 @@ impl Fetch {
         );
     }
 
-    fn receive(&mut self, max_bytes: usize) -> Result<Option<Response>, String> {
+    fn receive(&mut self, max_bytes: usize) -> Result<Option<Response>, FetchError> {
         if self.download.is_none()
             && let Some(Ok(head)) = self.head.get()
         {
-            let head = head.map_err(|code| describe(&code))?;
+            let head = head.map_err(|code| match code {
+                ErrorCode::TlsCertificateError | ErrorCode::HttpRequestDenied => {
+                    FetchError::Refused(describe(&code))
+                }
+                _ => FetchError::Outage(describe(&code)),
+            })?;
             let text =
                 |(name, value): (String, Vec<u8>)| (name, String::from_utf8_lossy(&value).into_owned());
             let headers = head.headers().entries().into_iter().map(text).collect();
-            let body = head.consume().map_err(|()| "the response has no body")?;
-            let stream = body.stream().map_err(|()| "the response has no body")?;
+            let no_body = |()| FetchError::Outage("the response has no body".into());
+            let body = head.consume().map_err(no_body)?;
+            let stream = body.stream().map_err(no_body)?;
             self.download =
                 Some((stream, body, Response { status: head.status(), headers, body: Vec::new() }));
         }
@@ -76,16 +95,19 @@ impl Fetch {
             match stream.read(READ_BYTES) {
                 Ok(bytes) if bytes.is_empty() => return Ok(None),
                 Ok(bytes) if body.len() + bytes.len() > max_bytes => {
-                    return Err(format!("the response is larger than the limit of {max_bytes} bytes"));
+                    let why = format!("the response is larger than the limit of {max_bytes} bytes");
+                    return Err(FetchError::Refused(why));
                 }
                 Ok(bytes) => body.extend(bytes),
                 Err(StreamError::Closed) => {
-                    return Ok(self.download.take().map(|(stream, body, response)| {
-                        drop((stream, body));
-                        response
-                    }));
+                    let Some((stream, body, mut response)) = self.download.take() else { return Ok(None) };
+                    drop((stream, body));
+                    encoding::decode(&mut response, max_bytes).map_err(FetchError::Refused)?;
+                    return Ok(Some(response));
                 }
-                Err(StreamError::LastOperationFailed(error)) => return Err(error.to_debug_string()),
+                Err(StreamError::LastOperationFailed(error)) => {
+                    return Err(FetchError::Outage(error.to_debug_string()));
+                }
             }
         }
     }
@@ -99,6 +121,13 @@ fn build(request: &Outgoing) -> Result<(OutgoingRequest, OutgoingBody), String> 
     let own = request.headers.iter().filter(|(name, _)| !is_managed(name) && name != "host");
     for (name, value) in own.chain(has_length.then_some(&length)) {
         headers.append(name, value.as_bytes()).map_err(|_| format!("header {name}"))?;
+    }
+    // A part of a compressed body could not be decoded.
+    let encoding = if headers.has("range") { "identity" } else { "gzip" };
+    for (name, value) in [("user-agent", USER_AGENT), ("accept", "*/*"), ("accept-encoding", encoding)] {
+        if !headers.has(name) {
+            headers.append(name, value.as_bytes()).map_err(|_| format!("header {name}"))?;
+        }
     }
     let scheme = match request.scheme.as_str() {
         "http:" => Scheme::Http,

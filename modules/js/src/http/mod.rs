@@ -1,12 +1,13 @@
 //! HTTP in both directions, with whole bodies and without blocking.
 
+mod encoding;
 mod fetch;
 mod server;
 mod wire;
 
 use wasip2::io::streams::{OutputStream, StreamError};
 
-pub use self::fetch::Fetch;
+pub use self::fetch::{Fetch, FetchError};
 pub use self::server::{ConnectionId, Server};
 
 /// The most bytes of one read.

@@ -126,6 +126,16 @@ impl Server {
         self.listeners.clear();
     }
 
+    pub fn is_listening(&self) -> bool {
+        !self.listeners.is_empty()
+    }
+
+    /// Listens again after [`Server::stop_listening`]. The responses that are still due keep their connections.
+    pub fn listen_again(&mut self, port: u16, limits: &Limits) -> Result<(), &'static str> {
+        self.listeners = Self::listen(port, limits)?.listeners;
+        Ok(())
+    }
+
     pub fn is_writing(&self) -> bool {
         self.connections.iter().any(|connection| connection.phase == Phase::Writing)
     }

@@ -1,5 +1,5 @@
 // Headers, Request and Response, with whole bodies.
-({ isBytes, toBytes, encode, decode, toJson }) => {
+({ isBytes, toBytes, encode, decode, toJson, library }) => {
   const TOKEN = /^[\w!#$%&'*+.^`|~-]+$/;
 
   function headerName(name) {
@@ -63,6 +63,13 @@
         this.#content = toBytes(content);
         return;
       }
+      // The tag is checked, because instanceof would compile the library for each body.
+      if (["Blob", "File", "FormData"].includes(content[Symbol.toStringTag])) {
+        const [bytes, type] = library("form").toBody(content);
+        this.#content = bytes;
+        if (type && !this.headers.has("content-type")) this.headers.set("content-type", type);
+        return;
+      }
       const isForm = typeof content === "object" && content instanceof URLSearchParams;
       this.#content = String(content);
       if (typeof content === "object" && this.#content === "[object Object]") {
@@ -86,6 +93,13 @@
     }
     async json() {
       return JSON.parse(await this.text());
+    }
+    async blob() {
+      return new Blob([this.#content ?? ""], { type: this.headers.get("content-type") ?? "" });
+    }
+    async formData() {
+      const bytes = isBytes(this.#content) ? this.#content : encode(this.#content ?? "");
+      return library("form").parseForm(bytes, this.headers.get("content-type") ?? "");
     }
   }
 

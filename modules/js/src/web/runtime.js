@@ -43,13 +43,24 @@ function toJson(value) {
 
 // Libraries are compiled when a script first uses them, which keeps the heap of a plain rule small.
 const libraries = {};
-const library = (name) => (libraries[name] ??= host("library", name)({ begin, cancel, host, isBytes, toBytes, encode, decode, toJson }));
+const NativeDate = Date;
+/** What console.group() puts before each line. */
+const output = { indent: "" };
+const shared = { begin, cancel, host, isBytes, toBytes, encode, decode, toJson, library, NativeDate, output };
+
+function library(name) {
+  return (libraries[name] ??= host("library", name)(shared));
+}
 
 for (const [name, globals] of Object.entries({
   text: ["TextEncoder", "TextDecoder"],
   url: ["URL", "URLSearchParams"],
   http: ["Headers", "Request", "Response"],
   fetch: ["fetch", "AbortController", "AbortSignal"],
+  form: ["Blob", "File", "FormData"],
+  crypto: ["crypto", "CryptoKey"],
+  clone: ["structuredClone"],
+  date: host("isUtc") ? [] : ["Date"],
 })) {
   for (const key of globals) {
     const set = (value) => Object.defineProperty(globalThis, key, { value, writable: true, configurable: true });
@@ -61,9 +72,45 @@ globalThis.console = {};
 for (const level of ["debug", "log", "info", "warn", "error"]) {
   console[level] = (...values) => {
     const isPlain = values.length === 1 && typeof values[0] === "string";
-    host("log", level, isPlain ? values[0] : library("text").format(values));
+    const text = isPlain ? values[0] : library("text").format(values);
+    host("log", level, output.indent ? text.replace(/^/gm, output.indent) : text);
   };
 }
+for (const name of "assert clear count countReset dir dirxml group groupCollapsed groupEnd table time timeEnd timeLog trace".split(" ")) {
+  console[name] = (...values) => library("console")[name](...values);
+}
+
+/** Replaces a method. `create` gets the engine's own, which ignores locales, options and time zones. */
+function replace(type, name, create) {
+  Object.defineProperty(type.prototype, name, { value: create(type.prototype[name]), writable: true, configurable: true });
+}
+
+for (const parts of ["", "Date", "Time"]) {
+  replace(NativeDate, `toLocale${parts}String`, () => function (locales, options) {
+    return library("locale").formatDate(this, parts, locales, options);
+  });
+}
+for (const type of [Number, BigInt]) {
+  replace(type, "toLocaleString", (plain) => function (locales, options) {
+    if (locales === undefined && options === undefined) return plain.call(this);
+    return library("locale").formatNumber(type.prototype.valueOf.call(this), locales, options);
+  });
+}
+for (const type of [Array, Object.getPrototypeOf(Uint8Array)]) {
+  replace(type, "toLocaleString", () => function (locales, options) {
+    return Array.from(this, (item) => item?.toLocaleString(locales, options)).join();
+  });
+}
+for (const name of ["toLocaleLowerCase", "toLocaleUpperCase"]) {
+  replace(String, name, (plain) => function (locales) {
+    if (locales !== undefined) library("locale").checkCasing(locales);
+    return plain.call(this);
+  });
+}
+replace(String, "localeCompare", (plain) => function (other, locales, options) {
+  if (locales !== undefined || options !== undefined) library("locale").checkCollation(locales, options);
+  return plain.call(this, other);
+});
 
 function startTimer(callback, delay, values, repeats) {
   if (typeof callback !== "function") throw new TypeError("the callback of a timer must be a function");
@@ -85,13 +132,18 @@ globalThis.clearTimeout = globalThis.clearInterval = (number) => {
   if (timers.delete(number)) host("cancel", number);
 };
 
-export function publish(topic, payload = "", options = {}) {
+/** A message as the host takes it. */
+function toFields(topic, payload = "", options = {}) {
   const { qos = 1, retain, expiry, contentType, responseTopic, correlationData, userProperties = {} } = options;
   if (typeof topic !== "string") throw new TypeError("the topic must be a string");
   const bytes = isBytes(payload) ? toBytes(payload) : typeof payload === "string" ? payload : toJson(payload);
   const user = Object.entries(userProperties).flat().map(String);
   const correlation = correlationData && toBytes(correlationData);
-  const [, stored] = begin("publish", topic, bytes, qos, Number(!!retain), expiry, contentType, responseTopic, correlation, user);
+  return [topic, bytes, qos, Number(!!retain), expiry, contentType, responseTopic, correlation, user];
+}
+
+export function publish(topic, payload, options) {
+  const [, stored] = begin("publish", ...toFields(topic, payload, options));
   return stored.then(() => {});
 }
 
@@ -116,6 +168,14 @@ const openStore = (name) => ({
 
 export const store = openStore("default");
 export const config = { get: (key) => host("config", String(key)) };
+export const sqlite = { open: (name = "default") => new (library("sqlite").Database)(String(name)) };
+export const problems = {
+  report(reason, message, { cause = "other", ...others } = {}) {
+    if (Object.keys(others).length) throw new TypeError("the only option of a problem is cause");
+    host("report", reason, String(message), cause);
+  },
+  clear: (reason) => host("clear", reason),
+};
 
 class Message {
   constructor(topic, payload, qos, retain, expiry, contentType, responseTopic, correlationData, user) {
@@ -142,13 +202,24 @@ function keysOf(name) {
   return Object.keys(table);
 }
 
+/** The fields of an exported message, or one undefined value. */
+function messageOf(name) {
+  const message = script[name];
+  if (message === undefined) return [undefined];
+  if (typeof message?.topic !== "string") throw new TypeError(`the export "${name}" must be an object with a topic`);
+  const known = ["topic", "payload", "qos", "retain", "expiry", "contentType", "responseTopic", "correlationData", "userProperties"];
+  const unknown = Object.keys(message).find((key) => !known.includes(key));
+  if (unknown) throw new TypeError(`the export "${name}" has the unknown field "${unknown}": expected ${known.join(", ")}`);
+  return toFields(message.topic, message.payload, message);
+}
+
 /** Each returns the values that the host gets when the call has succeeded. */
 const calls = {
   async load(file) {
     script = await import(`./${file}`);
     if (!["function", "undefined"].includes(typeof script.http)) throw new TypeError('the export "http" must be a function');
-    const unknown = Object.keys(script).filter((name) => !["messages", "schedules", "http"].includes(name));
-    return [keysOf("messages"), keysOf("schedules"), Number(!!script.http), unknown];
+    const unknown = Object.keys(script).filter((name) => !["messages", "schedules", "http", "will", "birth"].includes(name));
+    return [keysOf("messages"), keysOf("schedules"), Number(!!script.http), unknown, ...messageOf("will"), ...messageOf("birth")];
   },
   async message(filters, ...fields) {
     for (const filter of filters) await script.messages[filter](new Message(...fields));

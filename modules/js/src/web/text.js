@@ -46,14 +46,21 @@
     return `{${list(Object.keys(value), (key) => `${key}: ${inner(value[key])}`)}}`;
   }
 
+  /** What stands for a mark such as %d. A log has no styles, so %c leaves nothing. */
+  function convert(mark, value) {
+    if (mark === "%c") return "";
+    if (mark === "%i" && typeof value === "number") return String(Math.trunc(value));
+    return inspect(value, []);
+  }
+
   function format([...values]) {
     const shown = [];
     if (typeof values[0] === "string") {
-      const fill = (mark) => (mark === "%%" ? "%" : values.length ? inspect(values.shift(), []) : mark);
-      shown.push(values.shift().replace(/%[sdifoO%]/g, fill));
+      const fill = (mark) => (mark === "%%" ? "%" : values.length ? convert(mark, values.shift()) : mark);
+      shown.push(values.shift().replace(/%[sdifoOc%]/g, fill));
     }
     return shown.concat(values.map((value) => inspect(value, []))).join(" ");
   }
 
-  return { TextEncoder, TextDecoder, format };
+  return { TextEncoder, TextDecoder, format, inspect };
 };

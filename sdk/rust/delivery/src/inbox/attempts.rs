@@ -170,6 +170,13 @@ impl<T> Inbox<T> {
         self.lanes.update(key, |entry| entry.state = State::Due(until));
     }
 
+    /// The messages that have failed and hold up their lanes, the oldest first: the beginning of each one's topic, and when
+    /// it came into the inbox.
+    pub fn failing(&self) -> impl Iterator<Item = (&str, Instant)> {
+        let failed = self.lanes.firsts().filter(|(_, entry)| entry.failures > 0);
+        failed.map(|(_, entry)| (&*entry.summary.label, entry.arrived))
+    }
+
     /// Gives failed messages all their attempts again, at once: the handler has changed.
     pub fn forgive(&mut self, now: Instant) {
         let keys: Vec<_> = self.lanes.firsts().map(|(key, _)| key).collect();

@@ -1,26 +1,34 @@
 //! The event loop. A turn starts the calls that are due, carries out what the scripts ask for, stores all their messages
-//! with one sync, ends the finished calls, and waits.
+//! with one sync, ends the finished calls, reports problems and readiness, and waits.
+
+mod loading;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
-use log::{error, info, warn};
+use log::error;
 use sampan_guest::mqtt::Message;
 use sampan_guest::mqtt::wire::topic;
+use sampan_guest::problems::{self, Cause, Problem, Reporter};
 use sampan_guest::{readiness, shutdown};
 
 use crate::broker::{Attempt, Broker, Outcome};
 use crate::engine::{Action, Arguments, CallId, Limits, Operation, Plain};
-use crate::http::{ConnectionId, Fetch, Request, Response, Server};
+use crate::exports::Exports;
+use crate::http::{ConnectionId, Fetch, FetchError, Request, Response, Server};
 use crate::node;
-use crate::settings::Settings;
-use crate::versions::{Exports, Versions};
+use crate::settings::{FALLBACK_DIRECTORY, Settings};
+use crate::versions::Versions;
 
 /// The most calls for messages that one turn starts.
 const BATCH: usize = 64;
 /// The part of the grace period that is kept for the broker.
 const CLOSING_TIME: Duration = Duration::from_secs(3);
+/// How often the problems are collected.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a call in progress is for.
 enum Call {
@@ -49,14 +57,27 @@ pub struct App {
     broker: Option<Broker>,
     server: Option<Server>,
     is_ready: bool,
+    /// Whether the candidate's last request has found its server away.
+    has_load_met_outage: bool,
+    /// The data directory, if it is on a volume.
+    volume: Option<PathBuf>,
+    /// Whether the node knows that the data directory is in use.
+    has_declared_data: bool,
+    reporter: Reporter,
+    next_report: Instant,
 }
 
 impl App {
-    pub fn new(Settings { directory, file, port, limits, broker }: Settings) -> io::Result<Self> {
+    pub fn new(settings: Settings) -> io::Result<Self> {
+        let Settings { directory, file, volume, zones, port, limits, broker } = settings;
+        if let Err(why) = &zones.local {
+            error!(target: "js", "{why}");
+        }
+        let backup = volume.as_ref().map(|volume| volume.join("script"));
         Ok(Self {
             limits,
             port,
-            versions: Versions::new(directory, file, limits, Instant::now()),
+            versions: Versions::new(directory, file, backup, limits, Rc::new(zones), Instant::now()),
             exports: Exports::default(),
             due: Vec::new(),
             calls: BTreeMap::new(),
@@ -65,6 +86,11 @@ impl App {
             broker: broker.map(Broker::open).transpose()?,
             server: None,
             is_ready: false,
+            has_load_met_outage: false,
+            volume,
+            has_declared_data: false,
+            reporter: Reporter::default(),
+            next_report: Instant::now(),
         })
     }
 
@@ -74,6 +100,8 @@ impl App {
         while !shutdown::requested() {
             self.start_calls();
             self.advance()?;
+            // A Release must not see the container ready before it sees what is wrong.
+            self.report_problems(Instant::now());
             self.report_readiness();
             let time = self.time_to_next_start();
             self.wait(time, stop.as_ref());
@@ -100,6 +128,7 @@ impl App {
         self.last_call += 1;
         if self.versions.check(CallId(self.last_call), now) {
             self.calls.insert(CallId(self.last_call), Call::Load);
+            self.has_load_met_outage = false;
         }
         self.start_schedules();
         self.start_messages(now);
@@ -177,6 +206,7 @@ impl App {
     fn advance(&mut self) -> io::Result<()> {
         self.advance_fetches();
         let (mut operations, mut messages, mut finished) = (Vec::new(), Vec::new(), Vec::new());
+        let candidate = self.versions.candidate.as_ref().map(|version| version.id);
         for version in self.versions.all() {
             version.script.tick(Instant::now());
             for action in version.script.take_actions() {
@@ -193,6 +223,8 @@ impl App {
                         }
                     }
                     Action::Cancel(operation) => {
+                        // A top level aborts a request when it takes too long.
+                        self.has_load_met_outage |= Some(version.id) == candidate;
                         self.fetches.retain(|other| (other.0, other.1) != (version.id, operation))
                     }
                     Action::Uncaught(why) => error!(target: "js", "uncaught error: {why}"),
@@ -227,6 +259,10 @@ impl App {
                     let values = |Response { status, headers, body }| {
                         vec![Plain::Number(status.into()), Plain::pairs(&headers), Plain::Bytes(body)]
                     };
+                    if self.versions.candidate.as_ref().is_some_and(|candidate| candidate.id == version) {
+                        self.has_load_met_outage = is_outage(&result);
+                    }
+                    let result = result.map_err(|(FetchError::Outage(why) | FetchError::Refused(why))| why);
                     self.complete(version, operation, result.map(values));
                 }
             }
@@ -240,7 +276,11 @@ impl App {
     }
 
     fn publish(&mut self, messages: &[Message]) -> Result<(), String> {
-        let Some(broker) = self.broker.as_mut().filter(|_| !messages.is_empty()) else { return Ok(()) };
+        if messages.is_empty() {
+            return Ok(());
+        }
+        self.declare_data();
+        let Some(broker) = &mut self.broker else { return Ok(()) };
         let Err(error) = broker.publish(messages) else { return Ok(()) };
         error!(target: "js", "failed to store {} messages in the outbox: {error}", messages.len());
         for call in self.calls.values_mut() {
@@ -254,10 +294,7 @@ impl App {
     fn finish(&mut self, call: CallId, result: Result<Vec<Plain>, String>) -> io::Result<()> {
         let now = Instant::now();
         match (self.calls.remove(&call), result) {
-            (Some(Call::Load), result) => match result.and_then(|values| self.prepare(values)) {
-                Ok(exports) => self.accept(exports, now)?,
-                Err(why) => self.versions.reject(&why, now),
-            },
+            (Some(Call::Load), result) => self.finish_loading(result, now)?,
             (Some(Call::Message { attempt, is_unsafe }), result) => {
                 let outcome = if is_unsafe {
                     Outcome::Unsafe
@@ -285,52 +322,34 @@ impl App {
         Ok(())
     }
 
-    /// Checks that the container can serve a candidate's exports, and opens the port for it.
-    fn prepare(&mut self, values: Vec<Plain>) -> Result<Exports, String> {
-        let exports = Exports::read(values, unix_time().as_secs())?;
-        if !exports.filters.is_empty()
-            && !self.broker.as_ref().is_some_and(|broker| broker.settings.has_session)
-        {
-            return Err(
-                "the export \"messages\" needs the variables SAMPAN_MQTT_BROKER and SAMPAN_MQTT_CLIENT_ID"
-                    .into(),
-            );
+    /// Tells the node once that the data directory is in use.
+    fn declare_data(&mut self) {
+        if std::mem::replace(&mut self.has_declared_data, true) {
+            return;
         }
-        if exports.has_http && self.server.is_none() {
-            let server = Server::listen(self.port, &self.limits);
-            self.server =
-                Some(server.map_err(|why| format!("failed to listen on port {}: {why}", self.port))?);
+        match (&self.volume, &self.broker) {
+            (Some(volume), Some(_)) => {
+                problems::keeps_data(volume, "the script's messages and last valid version")
+            }
+            (Some(volume), None) => problems::keeps_data(volume, "the script's last valid version"),
+            (None, _) => problems::keeps_data(
+                Path::new(FALLBACK_DIRECTORY),
+                "the script's outbox and list of filters, for lack of a volume at /data",
+            ),
         }
-        Ok(exports)
     }
 
-    fn accept(&mut self, exports: Exports, now: Instant) -> io::Result<()> {
-        let (filters, schedules) = (exports.filters.len(), exports.schedules.len());
-        let http = if exports.has_http { format!("port {}", self.port) } else { "none".to_owned() };
-        info!(target: "js", "loaded {}: topic filters: {filters}, schedules: {schedules}, HTTP: {http}", self.versions.file);
-        for name in &exports.unknown {
-            warn!(target: "js", "the export {name:?} is not a handler, and is ignored: expected messages, schedules or http");
+    fn report_problems(&mut self, now: Instant) {
+        if now < self.next_report {
+            return;
         }
-        if filters + schedules == 0 && !exports.has_http {
-            warn!(target: "js", "the script exports no handler: expected messages, schedules or http");
+        self.next_report = now + REPORT_INTERVAL;
+        let mut problems = self.versions.problems(now);
+        if let Err(why) = &self.versions.zones.local {
+            problems.push(Problem::new("InvalidConfiguration", Cause::Settings, why));
         }
-        let earlier = |expression: &String| {
-            let mut schedules = self.exports.schedules.iter().zip(&self.due);
-            schedules.find(|((other, _), _)| other == expression).and_then(|(_, due)| *due)
-        };
-        let time = unix_time().as_secs();
-        self.due = exports
-            .schedules
-            .iter()
-            .map(|(expression, schedule)| schedule.due(earlier(expression), time))
-            .collect();
-        if self.versions.accept()
-            && let Some(broker) = &mut self.broker
-        {
-            broker.inbox.forgive(now);
-        }
-        self.exports = exports;
-        self.broker.iter_mut().try_for_each(|broker| broker.subscribe(&self.exports.filters))
+        problems.extend(self.broker.iter_mut().flat_map(|broker| broker.problems(now)));
+        self.reporter.set(problems);
     }
 
     fn report_readiness(&mut self) {
@@ -369,6 +388,14 @@ impl App {
             Some(broker) => broker.wait(time, &events),
             None => node::wait(time, &events),
         }
+    }
+}
+
+/// Whether the end of a request shows that its server is away, overloaded or starting.
+fn is_outage(result: &Result<Response, FetchError>) -> bool {
+    match result {
+        Ok(response) => matches!(response.status, 408 | 429 | 500..),
+        Err(error) => matches!(error, FetchError::Outage(_)),
     }
 }
 

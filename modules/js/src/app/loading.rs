@@ -1,0 +1,138 @@
+//! The end of a candidate's top level: it becomes the current version, in the state that a restart would give, or is refused.
+
+use std::io;
+use std::time::Instant;
+
+use log::{info, warn};
+
+use super::{App, unix_time};
+use crate::engine::Plain;
+use crate::exports::Exports;
+use crate::http::Server;
+use crate::versions::Blame;
+
+impl App {
+    pub(super) fn finish_loading(
+        &mut self,
+        result: Result<Vec<Plain>, String>,
+        now: Instant,
+    ) -> io::Result<()> {
+        self.next_report = now;
+        let prepared = match result {
+            Ok(values) => self.prepare(values),
+            Err(why) => Err((self.blame(&why), why)),
+        };
+        match prepared {
+            Ok(exports) => self.accept(exports, now)?,
+            Err((blame, why)) => self.versions.reject(&why, blame, now),
+        }
+        Ok(())
+    }
+
+    /// Whose fault it is that the candidate's top level has failed with this error.
+    fn blame(&self, error: &str) -> Blame {
+        let Some(candidate) = &self.versions.candidate else { return Blame::Files };
+        let is_waiting = self.fetches.iter().any(|(version, ..)| *version == candidate.id);
+        let has_timed_out = error.contains("SAMPAN_JS_TIMEOUT");
+        // A mistyped name is the script's fault, also after a request has failed.
+        if (self.has_load_met_outage || (is_waiting && has_timed_out)) && !error.starts_with("ReferenceError")
+        {
+            return Blame::Peer;
+        }
+        // A busy node can make a top level too slow, and the version before it takes a part of the heap.
+        let has_met_limit =
+            has_timed_out || error.contains("SAMPAN_JS_BUSY_TIMEOUT") || error.contains("out of memory");
+        if candidate.script.has_used_surroundings() || has_met_limit {
+            Blame::Surroundings
+        } else {
+            Blame::Files
+        }
+    }
+
+    /// Checks that the container can serve a candidate's exports, and opens the port for it.
+    fn prepare(&mut self, values: Vec<Plain>) -> Result<Exports, (Blame, String)> {
+        // Exports may be computed from the configuration.
+        let exports = self.read_exports(values).map_err(|why| {
+            let mut candidate = self.versions.candidate.iter();
+            let may_change = candidate.any(|version| version.script.has_used_surroundings());
+            (if may_change { Blame::Surroundings } else { Blame::Files }, why)
+        })?;
+        if exports.has_http {
+            let failed = |why| {
+                (
+                    Blame::Surroundings,
+                    format!("failed to listen on port {} (SAMPAN_JS_PORT): {why}", self.port),
+                )
+            };
+            match &mut self.server {
+                Some(server) if server.is_listening() => {}
+                Some(server) => server.listen_again(self.port, &self.limits).map_err(failed)?,
+                None => self.server = Some(Server::listen(self.port, &self.limits).map_err(failed)?),
+            }
+        }
+        Ok(exports)
+    }
+
+    fn read_exports(&self, values: Vec<Plain>) -> Result<Exports, String> {
+        let source = self.versions.candidate.as_ref().ok_or("no version is loading")?.script.source();
+        let exports = Exports::read(values, &source, &self.versions.zones, unix_time().as_secs())?;
+        if !exports.filters.is_empty()
+            && !self.broker.as_ref().is_some_and(|broker| broker.settings.has_session)
+        {
+            return Err(
+                "the export \"messages\" needs the variables SAMPAN_MQTT_BROKER and SAMPAN_MQTT_CLIENT_ID"
+                    .into(),
+            );
+        }
+        match &self.broker {
+            Some(broker) => broker.check(&exports.presence)?,
+            None if exports.presence.will.is_some() || exports.presence.birth.is_some() => {
+                return Err("the exports \"will\" and \"birth\" need the variable SAMPAN_MQTT_BROKER".into());
+            }
+            None => {}
+        }
+        Ok(exports)
+    }
+
+    fn accept(&mut self, exports: Exports, now: Instant) -> io::Result<()> {
+        let is_edit = self.versions.accept(now);
+        self.log_exports(&exports);
+        let earlier = |expression: &String| {
+            let mut schedules = self.exports.schedules.iter().zip(&self.due);
+            schedules.find(|((other, _), _)| other == expression).and_then(|(_, due)| *due)
+        };
+        let time = unix_time().as_secs();
+        self.due = exports
+            .schedules
+            .iter()
+            .map(|(expression, schedule)| schedule.due(earlier(expression), time))
+            .collect();
+        self.exports = exports;
+        if self.volume.is_some() || !self.exports.filters.is_empty() {
+            self.declare_data();
+        }
+        if !self.exports.has_http
+            && let Some(server) = &mut self.server
+        {
+            server.stop_listening();
+        }
+        let Some(broker) = &mut self.broker else { return Ok(()) };
+        if is_edit {
+            broker.inbox.forgive(now);
+        }
+        broker.adopt(&self.exports.filters, self.exports.presence.clone())
+    }
+
+    fn log_exports(&self, exports: &Exports) {
+        let filters = exports.filters.len();
+        let schedules = exports.schedules.len();
+        let http = if exports.has_http { format!("port {}", self.port) } else { "none".to_owned() };
+        info!(target: "js", "loaded {}: topic filters: {filters}, schedules: {schedules}, HTTP: {http}", self.versions.file);
+        for name in &exports.unknown {
+            warn!(target: "js", "the export {name:?} is not a handler, and is ignored: expected messages, schedules, http, will or birth");
+        }
+        if filters + schedules == 0 && !exports.has_http {
+            warn!(target: "js", "the script exports no handler: expected messages, schedules or http");
+        }
+    }
+}

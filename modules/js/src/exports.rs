@@ -1,0 +1,62 @@
+//! What the main module of a script exports, and the checks that need no broker and no port.
+
+use sampan_guest::mqtt::Message;
+use sampan_guest::mqtt::wire::topic;
+
+use crate::cron::Schedule;
+use crate::engine::{Arguments, Plain};
+use crate::source::Source;
+use crate::zone::Zones;
+
+#[derive(Default)]
+pub struct Exports {
+    pub filters: Vec<String>,
+    pub schedules: Vec<(String, Schedule)>,
+    pub has_http: bool,
+    /// The names of the exports that have no meaning.
+    pub unknown: Vec<String>,
+    pub presence: Presence,
+}
+
+/// The messages that tell other clients whether the script is connected.
+#[derive(Clone, Default)]
+pub struct Presence {
+    pub will: Option<Message>,
+    /// It is published on each connection.
+    pub birth: Option<Message>,
+}
+
+impl Exports {
+    /// Checks the result of the call `load`.
+    pub fn read(
+        values: Vec<Plain>,
+        source: &Source,
+        zones: &Zones,
+        unix_seconds: u64,
+    ) -> Result<Self, String> {
+        let mut values = Arguments(values.into_iter());
+        let filters = values.texts()?;
+        if let Some(filter) =
+            filters.iter().find(|filter| !topic::is_filter(filter) || filter.starts_with("$share/"))
+        {
+            let line = source.show_string(filter);
+            return Err(format!("invalid topic filter \"{filter}\" in the export \"messages\"{line}"));
+        }
+        let mut schedules = Vec::new();
+        for expression in values.texts()? {
+            let invalid = |why: &str| {
+                format!("invalid schedule \"{expression}\": {why}{}", source.show_string(&expression))
+            };
+            let schedule = Schedule::parse(&expression, zones).map_err(|why| invalid(&why))?;
+            schedule.next(unix_seconds).ok_or_else(|| invalid("no date matches it"))?;
+            schedules.push((expression, schedule));
+        }
+        let has_http = values.integer()? != 0;
+        let unknown = values.texts()?;
+        let mut message = |name| {
+            values.optional(Arguments::message).map_err(|why| format!("invalid export \"{name}\": {why}"))
+        };
+        let presence = Presence { will: message("will")?, birth: message("birth")? };
+        Ok(Self { filters, schedules, has_http, unknown, presence })
+    }
+}
