@@ -28,7 +28,7 @@ data:
       },
     };
 
-    export const schedules = { "0 * * * * *": history.save };
+    export const schedules = { "0 * * * * *": history.endMinute };
 
     export function http(request) {
       switch (new URL(request.url).pathname) {
@@ -43,16 +43,19 @@ data:
       }
     }
   history.js: |
-    // The mean power of each minute, in SQLite on the claim. The flash card gets one transaction a minute.
+    // The mean power of each minute, in SQLite on the claim. To spare the flash card, five minutes are saved together.
     import { problems, sqlite } from "sampan";
 
     const DAY = 86400;
-    // The readings since the last save, by their meter.
+    // The readings of this minute, by their meter.
     const sums = new Map();
+    const unsaved = [];
     let database;
 
     function open() {
       database ??= sqlite.open("history");
+      // A journal that stays costs fewer writes than one that each transaction creates and deletes.
+      database.execute("PRAGMA journal_mode = PERSIST");
       // Each minute of the day has one row, which the next day replaces, so the file does not grow.
       database.execute(`CREATE TABLE IF NOT EXISTS power (
         meter TEXT, minute_of_day INTEGER, timestamp INTEGER, watts INTEGER, PRIMARY KEY (meter, minute_of_day)
@@ -78,19 +81,27 @@ data:
       sums.set(meter, { total: total + watts, count: count + 1 });
     }
 
-    export function save(time) {
+    export function endMinute(time) {
       const minute = Math.floor(time / 60000);
-      attempt((database) => database.transaction(() => {
-        for (const [meter, { total, count }] of sums) {
-          const row = [meter, minute % 1440, minute * 60, Math.round(total / count)];
-          database.execute("INSERT OR REPLACE INTO power VALUES (?, ?, ?, ?)", row);
-        }
-      }));
+      for (const [meter, { total, count }] of sums) {
+        unsaved.push([meter, minute % 1440, minute * 60, Math.round(total / count)]);
+      }
       sums.clear();
+      if (minute % 5 === 0) save();
+    }
+
+    function save() {
+      const rows = unsaved.splice(0);
+      if (rows.length === 0) return;
+      attempt((database) => database.transaction(() => {
+        for (const row of rows) database.execute("INSERT OR REPLACE INTO power VALUES (?, ?, ?, ?)", row);
+      }));
     }
 
     // JSON with the pairs of timestamp and watts of each meter. As one string, they take little of the script's heap.
     export function lastDay() {
+      // What the chart has shown must outlive a restart.
+      save();
       const now = Date.now() / 1000;
       const [{ json }] = open().execute(`
         SELECT json_group_object(meter, json(points)) AS json FROM (

@@ -10,6 +10,7 @@ mod engine;
 mod exports;
 mod http;
 mod node;
+mod packed;
 mod settings;
 mod source;
 mod spool;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
 
-use crate::zone::items;
+use crate::packed::items;
 
 /// As much as a ConfigMap holds.
 const MAX_BYTES: u64 = 1 << 20;

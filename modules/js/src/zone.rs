@@ -8,6 +8,8 @@ use std::io::Read as _;
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
 
+use crate::packed;
+
 const DATABASE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/zones"));
 /// So many named zones are kept unpacked.
 const MAX_RECENT: usize = 8;
@@ -109,31 +111,13 @@ fn from_database(name: &str) -> Option<TimeZone> {
     if name.eq_ignore_ascii_case("UTC") {
         return Some(TimeZone::UTC);
     }
-    for block in items(DATABASE) {
-        let block = miniz_oxide::inflate::decompress_to_vec(block).ok()?;
-        let mut items = items(&block);
-        while let Some((names, data)) = items.next().zip(items.next()) {
-            if names.split(|byte| *byte == b' ').any(|other| other.eq_ignore_ascii_case(name.as_bytes())) {
-                return TimeZone::tzif(name, data).ok();
-            }
-        }
-    }
-    None
-}
-
-/// The items of a list in which each has its length before it, in four bytes.
-pub fn items(mut list: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let (length, rest) = list.split_first_chunk()?;
-        let (item, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        list = rest;
-        Some(item)
-    })
+    TimeZone::tzif(name, &packed::find(DATABASE, name)?).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::packed::items;
 
     /// 2026-07-01T12:00:00Z.
     const SUMMER: f64 = 1_782_907_200_000.0;

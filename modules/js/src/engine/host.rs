@@ -18,9 +18,12 @@ use super::sqlite::Databases;
 use super::value::{Arguments, Plain};
 use super::{Action, CallId, Limits, Operation, crypto};
 use crate::http::Outgoing;
+use crate::packed;
 use crate::source::Source;
 use crate::zone::{self, Zones};
 
+/// The files of `web/`.
+const LIBRARIES: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/libraries"));
 /// The longest text in the log.
 const MAX_LOG_BYTES: usize = 8 << 10;
 /// The longest delay of a timer, as in browsers.
@@ -273,20 +276,13 @@ impl Host {
     }
 }
 
+/// The content of `web/NAME.js`.
+pub fn library_code(ctx: &Ctx<'_>, name: &str) -> rquickjs::Result<Vec<u8>> {
+    packed::find(LIBRARIES, name).ok_or_else(|| Exception::throw_type(ctx, "unknown library"))
+}
+
 fn library<'js>(ctx: &Ctx<'js>, name: &str) -> rquickjs::Result<Value<'js>> {
-    let code = match name {
-        "text" => include_str!("../web/text.js"),
-        "url" => include_str!("../web/url.js"),
-        "http" => include_str!("../web/http.js"),
-        "form" => include_str!("../web/form.js"),
-        "console" => include_str!("../web/console.js"),
-        "crypto" => include_str!("../web/crypto.js"),
-        "clone" => include_str!("../web/clone.js"),
-        "date" => include_str!("../web/date.js"),
-        "locale" => include_str!("../web/locale.js"),
-        "sqlite" => include_str!("../web/sqlite.js"),
-        _ => include_str!("../web/fetch.js"),
-    };
+    let code = library_code(ctx, name)?;
     let mut options = EvalOptions::default();
     options.filename = Some(format!("sampan:{name}"));
     ctx.eval_with_options(code, options)

@@ -27,7 +27,7 @@ use sampan_guest::mqtt::Message;
 use sampan_guest::problems::Problem;
 
 use self::heap::{Heap, Usage};
-use self::host::Host;
+use self::host::{Host, library_code};
 use self::imports::{BUILT_IN, Imports};
 pub use self::value::{Arguments, Plain};
 use crate::http::Outgoing;
@@ -139,7 +139,7 @@ impl Script {
         self.host.state.borrow().problems.clone()
     }
 
-    /// Whether it has read something that can change without an edit: the configuration, a store, a database, a response.
+    /// Whether it has depended on something that can change without an edit: the configuration, a store, a database, a response.
     pub fn has_used_surroundings(&self) -> bool {
         self.host.has_used_surroundings.get()
     }
@@ -163,7 +163,11 @@ impl Script {
         let Some(pending) = self.host.state.borrow_mut().operations.remove(&operation) else { return };
         let values = match result {
             Ok(values) => [Plain::Undefined].into_iter().chain(values).collect(),
-            Err(why) => vec![Plain::Text(why)],
+            Err(why) => {
+                // A full outbox, for example, may have room later.
+                self.host.has_used_surroundings.set(true);
+                vec![Plain::Text(why)]
+            }
         };
         self.enter(
             pending.owner,
@@ -256,7 +260,7 @@ impl Script {
 fn install<'js>(ctx: &Ctx<'js>, host: Rc<Host>) -> rquickjs::Result<()> {
     let call = move |ctx: Ctx<'js>, values: Rest<Value<'js>>| host.call(&ctx, &values);
     ctx.globals().set("sampanHost", Function::new(ctx.clone(), call)?)?;
-    Module::evaluate(ctx.clone(), BUILT_IN, include_str!("../web/runtime.js"))?.finish()
+    Module::evaluate(ctx.clone(), BUILT_IN, library_code(ctx, "runtime")?)?.finish()
 }
 
 /// Calls the entry point, and then the jobs of promises. An error means that the script cannot go on.

@@ -195,9 +195,9 @@ fn forms_are_read_and_written_in_both_encodings() {
             r#"[["f",["a;b","text/plain",""]]]"#,
         ),
         (
-            r#"Promise.all([['text/plain', 'a=1'], ['multipart/form-data', ''], ['multipart/form-data;
-             boundary=b', '--b\r\nContent-Disposition: form-data; name="a"\r\n\r\n1']].map((body) =>
-             form(...body).catch((error) => error.name)))"#,
+            r#"Promise.all([['text/plain', 'a=1'], ['multipart/form-data', ''],
+             ['multipart/form-data; boundary=b', '--b\r\nContent-Disposition: form-data; name="a"\r\n\r\n1']]
+             .map((body) => form(...body).catch((error) => error.name)))"#,
             r#"["TypeError","TypeError","TypeError"]"#,
         ),
         (
