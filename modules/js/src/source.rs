@@ -1,7 +1,9 @@
 //! The files of one version of a script: reading them, noticing a change, and showing the line of an error.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
@@ -58,14 +60,18 @@ impl Source {
         if total > MAX_BYTES {
             return Err(io::Error::other("the files have more than 1 MiB together"));
         }
-        let names: BTreeSet<_> = files.into_iter().map(|(name, ..)| name).collect();
+        let sizes: BTreeMap<_, _> = files.into_iter().map(|(name, bytes, _)| (name, bytes)).collect();
         // With the exact size, the buffer does not double at its last item.
-        let framing = names.iter().map(|name| name.len() + 8).sum::<usize>() + main.len() + 12;
+        let framing = sizes.keys().map(|name| name.len() + 8).sum::<usize>() + main.len() + 12;
         let mut source = Self(Vec::with_capacity(total as usize + framing));
         source.push(main.as_bytes());
-        for name in names {
+        for (name, bytes) in sizes {
             source.push(name.as_bytes());
-            source.push(&fs::read(directory.join(&name))?);
+            // Reading in place spares a copy of the file. If its size has changed meanwhile, so has the stamp.
+            source.0.extend((bytes as u32).to_le_bytes());
+            let start = source.0.len();
+            source.0.resize(start + bytes as usize, 0);
+            File::open(directory.join(&name))?.read_exact(source.0.get_mut(start..).unwrap_or_default())?;
         }
         source.push(&crc32fast::hash(&source.0).to_le_bytes());
         Ok(source)

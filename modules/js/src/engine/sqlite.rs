@@ -28,7 +28,10 @@ impl Databases {
         if !cfg!(target_os = "wasi") {
             return Err("this works only in a pod".into());
         }
-        self.connections.insert(name.to_owned(), Connection::open(name).map_err(describe)?);
+        let connection = Connection::open(name).map_err(describe)?;
+        // SQLite's usual cache of 2 MB would take the room that a small container needs for its script.
+        connection.execute("PRAGMA cache_size = -256", &[]).map_err(describe)?;
+        self.connections.insert(name.to_owned(), connection);
         Ok(())
     }
 
