@@ -107,8 +107,7 @@ class Gateway:
             return set()
 
     def check_history(self, what: str) -> None:
-        eventually("a minute in the history", self.history)
-        minutes = self.history()
+        minutes = eventually("a minute in the history", self.history)
         if lost := sorted(self.minutes - minutes):
             raise Failure(f"{what}: the history has lost the minutes {lost}")
         if not all(1000 <= watts <= 2500 for _, watts in minutes):

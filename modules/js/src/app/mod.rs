@@ -334,7 +334,7 @@ impl App {
             (Some(volume), None) => problems::keeps_data(volume, "the script's last valid version"),
             (None, _) => problems::keeps_data(
                 Path::new(FALLBACK_DIRECTORY),
-                "the script's outbox and list of filters, for lack of a volume at /data",
+                "the script's outbox and list of filters (/data has no volume)",
             ),
         }
     }

@@ -142,6 +142,8 @@ impl Health {
     }
 
     pub fn refused(&mut self, why: &str, now: Instant) {
+        // The problem's message says this already.
+        let why = why.trim_start_matches("the broker refuses the connection: ");
         self.watch.refused(now - self.started, why);
     }
 

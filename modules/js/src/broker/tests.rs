@@ -136,6 +136,25 @@ fn messages_that_find_no_room_come_again_in_order() {
 }
 
 #[test]
+fn a_topic_is_stuck_only_while_its_message_keeps_failing() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let data = tempfile::tempdir().unwrap();
+    fs::create_dir(data.path().join("spool")).unwrap();
+    open(&listener, data.path()).spool.unwrap().push("a", &[&Message::new("a", "1")]).unwrap();
+    let mut broker = open(&listener, data.path());
+    let mut now = Instant::now();
+    for (outcome, expected) in
+        [(Outcome::Failed("no".into()), vec!["TopicStuck"]), (Outcome::Handled, vec![])]
+    {
+        let (attempt, _) = broker.start(now).unwrap();
+        broker.end(&attempt, outcome, now);
+        assert_eq!(broker.problems(now), []);
+        now += Duration::from_mins(1);
+        assert_eq!(broker.problems(now).iter().map(|problem| &problem.reason).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn a_message_that_was_set_aside_stays_when_no_filter_selects_it() {
     let (listener, data) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
     fs::create_dir(data.path().join("spool")).unwrap();
