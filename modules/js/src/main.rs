@@ -7,12 +7,15 @@ mod app;
 mod broker;
 mod cron;
 mod engine;
+mod exports;
 mod http;
 mod node;
+mod packed;
 mod settings;
 mod source;
 mod spool;
 mod versions;
+mod zone;
 
 use std::process::ExitCode;
 
