@@ -35,13 +35,15 @@ macro_rules! gateway_module {
 
 /// Name, program and module. The toolbox has no program of its own: the container's command names one. Without
 /// a command the image's name does, including the name of an image that the toolbox replaces.
-static MODULES: [(&str, &[&str], Flavor, &[u8]); 6] = [
+static MODULES: [(&str, &[&str], Flavor, &[u8]); 8] = [
     ("docker.io/sampan/hello:latest", &["hello"], Flavor::CommandP2, module!("hello")),
     ("docker.io/sampan/hello-http:latest", &["hello-http"], Flavor::HttpP2, module!("hello-http")),
     (TOOLBOX, &[], Flavor::CommandP2, module!("toolbox")),
+    ("docker.io/sampan/forward:latest", &["forward"], Flavor::CommandP2, gateway_module!("forward")),
     ("docker.io/sampan/js:latest", &["js"], Flavor::CommandP2, gateway_module!("js")),
     ("docker.io/sampan/modbus:latest", &["modbus"], Flavor::CommandP2, gateway_module!("modbus")),
     ("docker.io/sampan/mqtt:latest", &["mqtt"], Flavor::CommandP2, gateway_module!("mqtt")),
+    ("docker.io/sampan/opcua:latest", &["opcua"], Flavor::CommandP2, gateway_module!("opcua")),
 ];
 
 static IMAGES: LazyLock<Vec<Embedded>> = LazyLock::new(|| {

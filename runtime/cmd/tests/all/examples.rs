@@ -237,6 +237,9 @@ async fn gateway() {
     assert!((200..=3000).contains(&power), "{readings}");
     assert_eq!(readings["overload"], power > 2000);
     assert!(page("/").await.unwrap().contains("<h1>Gateway</h1>"));
+    // `.ci/deep gateway` follows the chart's minutes through kills.
+    let history = eventually(&cluster, "the history", async || page("/history").await).await;
+    assert!(serde_json::from_str::<serde_json::Value>(&history).unwrap().is_object(), "{history}");
     // Readings and the rule's messages cross the bridge.
     let pods = cluster.pods().await;
     eventually(&cluster, "a reading in the cloud", async || {

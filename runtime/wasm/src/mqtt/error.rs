@@ -113,7 +113,9 @@ impl Error {
     pub(crate) fn is_outage(&self) -> bool {
         match self {
             // An unavailable, busy or stopping server, in both versions of MQTT.
-            Self::Refused(Refusal::Connection { code, .. }) => matches!(code, 3 | 0x88 | 0x89 | 0x8b),
+            Self::Refused(Refusal::Connection { code, .. }) => {
+                matches!(code, 3 | 0x88 | 0x89 | 0x8b | 0x97 | 0x9c | 0x9f)
+            }
             // A load balancer without a backend ends the connection during the handshake.
             Self::Unreachable(ConnectionError::Tls { cause, .. }) => matches!(
                 cause.kind(),
