@@ -1,0 +1,143 @@
+//! Readings as Prometheus' samples, with Telegraf's names, and the body of a remote write.
+
+use sampan_telegraf::Tags;
+
+use crate::binary::Writer;
+use crate::reading::{Reading, Value};
+
+/// The keys of the protocol's fields: their number, and their wire type.
+const FIRST_MESSAGE: u64 = 1 << 3 | 2;
+const SECOND_MESSAGE: u64 = 2 << 3 | 2;
+const SAMPLE_VALUE: u64 = 1 << 3 | 1;
+const SAMPLE_TIMESTAMP: u64 = 2 << 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Naming {
+    pub has_strings_as_labels: bool,
+    /// Whether a field `value` gets the measurement's name alone, as with `metric_version = 1`.
+    pub omits_value: bool,
+}
+
+/// The labels that all samples of a reading have.
+pub fn labels(reading: &Reading, naming: Naming) -> Tags {
+    let mut labels = Tags::new();
+    let mut add = |key: &str, value: &String| {
+        if let Some(name) = sanitize(key, &['_'])
+            && !value.is_empty()
+            && name != "__name__"
+        {
+            // A tag wins over a field of its name.
+            labels.entry(name).or_insert_with(|| value.clone());
+        }
+    };
+    for (key, value) in &reading.series.tags {
+        add(key, value);
+    }
+    for (name, value) in &reading.fields {
+        if let Value::String(text) = value
+            && naming.has_strings_as_labels
+        {
+            add(name, text);
+        }
+    }
+    labels
+}
+
+/// The metric names and values of a reading's numbers and booleans.
+pub fn samples(reading: &Reading, naming: Naming) -> impl Iterator<Item = (String, f64)> {
+    reading.fields.iter().filter_map(move |(field, value)| {
+        let number = match value {
+            Value::Boolean(value) => u8::from(*value).into(),
+            other => other.number()?,
+        };
+        let name = match reading.series.measurement.as_str() {
+            "prometheus" => field.clone(),
+            measurement if naming.omits_value && field == "value" => measurement.to_owned(),
+            measurement => format!("{measurement}_{field}"),
+        };
+        Some((sanitize(&name, &['_', ':'])?, number))
+    })
+}
+
+/// A name that has only letters, digits and `others`, and no digit first.
+fn sanitize(name: &str, others: &[char]) -> Option<String> {
+    let is_valid = |index: usize, character: char| {
+        character.is_ascii_alphabetic()
+            || others.contains(&character)
+            || (index > 0 && character.is_ascii_digit())
+    };
+    let mut clean = String::with_capacity(name.len());
+    for (index, character) in name.char_indices() {
+        clean.push(if is_valid(index, character) { character } else { '_' });
+    }
+    if clean != name {
+        clean = clean.trim_matches('_').to_owned();
+    }
+    // Prometheus would refuse the whole request or scrape for one such name.
+    if clean.starts_with(|first: char| first.is_ascii_digit()) {
+        clean.insert(0, '_');
+    }
+    (!clean.is_empty()).then_some(clean)
+}
+
+/// Appends a `TimeSeries` for each sample of a reading to a `WriteRequest`. It stops once that is above `max_bytes`.
+pub fn write_remote(reading: &Reading, naming: Naming, request: &mut Writer, max_bytes: usize) {
+    // The labels must be sorted by name, which their map does.
+    let mut labels = labels(reading, naming);
+    let mut series = Writer::default();
+    let mut part = Writer::default();
+    for (name, number) in samples(reading, naming) {
+        if request.0.len() > max_bytes {
+            return;
+        }
+        labels.insert("__name__".into(), name);
+        for (name, value) in &labels {
+            part.number(FIRST_MESSAGE);
+            part.string(name);
+            part.number(SECOND_MESSAGE);
+            part.string(value);
+            nest(FIRST_MESSAGE, &mut part, &mut series);
+        }
+        part.number(SAMPLE_VALUE);
+        part.float(number);
+        part.number(SAMPLE_TIMESTAMP);
+        part.signed(reading.time.div_euclid(1_000_000));
+        nest(SECOND_MESSAGE, &mut part, &mut series);
+        nest(FIRST_MESSAGE, &mut series, request);
+    }
+}
+
+/// Moves a message into a field of another.
+fn nest(key: u64, inner: &mut Writer, outer: &mut Writer) {
+    outer.number(key);
+    outer.bytes(&inner.0);
+    inner.0.clear();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::line::reading;
+
+    const REMOTE: Naming = Naming { has_strings_as_labels: false, omits_value: false };
+
+    #[test]
+    fn names_are_sanitized_and_strings_are_labels_or_nothing() {
+        let reading = reading(r#"m-1,a.b=x,12=y value=1i,kW/h=2,on=t,s="ok",a_b="loses" 0"#);
+        let exporter = Naming { has_strings_as_labels: true, omits_value: true };
+        let all: Vec<_> =
+            samples(&reading, exporter).map(|(name, value)| format!("{name} {value}")).collect();
+        assert_eq!(all, ["m_1 1", "m_1_kW_h 2", "m_1_on 1"]);
+        assert_eq!(format!("{:?}", labels(&reading, exporter)), r#"{"_2": "y", "a_b": "x", "s": "ok"}"#);
+        assert_eq!(labels(&reading, REMOTE).len(), 2);
+    }
+
+    #[test]
+    fn a_remote_write_has_sorted_labels_and_milliseconds() {
+        let mut request = Writer::default();
+        write_remote(&reading("m,A=b f=1 300000000"), REMOTE, &mut request, 1000);
+        let expected = b"\x0a\x27\x0a\x06\x0a\x01A\x12\x01b\x0a\x0f\x0a\x08__name__\x12\x03m_f\
+                         \x12\x0c\x09\0\0\0\0\0\0\xf0\x3f\x10\xac\x02";
+        assert_eq!(request.0, expected);
+    }
+}

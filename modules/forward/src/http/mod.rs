@@ -1,0 +1,16 @@
+//! HTTP/1.1 for the outputs: one request at a time, on a connection that is kept.
+
+mod client;
+mod response;
+mod url;
+
+use base64ct::{Base64, Encoding as _};
+
+pub use self::client::{Client, Failure, Request, Server, Verification};
+pub use self::response::Response;
+pub use self::url::{Range, Url, encode};
+
+/// The value of the header `Authorization` for a login.
+pub fn basic(user: &str, password: &str) -> String {
+    format!("Basic {}", Base64::encode_string(format!("{user}:{password}").as_bytes()))
+}

@@ -1,0 +1,190 @@
+//! Turns a message into readings, and gives them to the windows and the outputs.
+
+use sampan_guest::mqtt::Message;
+use sampan_telegraf::Now;
+
+use super::Pipeline;
+use crate::binary::fingerprint;
+use crate::config::Input;
+use crate::format::line::Lines;
+use crate::format::{Parsed, json};
+use crate::reading::Reading;
+use crate::rejected::Subject;
+use crate::windows::{Refusal, nanoseconds};
+
+const MAX_PAYLOAD_BYTES: usize = 256 << 10;
+/// The most that the readings of one message may take in memory for all outputs, and what one takes besides its text.
+const MAX_READINGS_BYTES: usize = 2 << 20;
+const READING_BYTES: usize = 128;
+/// The most fields of a message.
+const MAX_FIELDS: usize = 16 << 10;
+/// From here on, a float does not have every integer.
+const EXACT_INTEGERS: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+
+/// How a message has come.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Origin {
+    pub packet_id: u16,
+    /// Whether the broker says that it may have sent the message before.
+    pub is_duplicate: bool,
+    /// How many messages are unacknowledged with it.
+    pub unacknowledged: usize,
+}
+
+/// How the windows recognize a message, and whether they do.
+#[derive(Clone, Copy, Default)]
+struct Identity {
+    fingerprint: u64,
+    is_counted: bool,
+    /// Whether a reading with this identity was added.
+    is_used: bool,
+}
+
+/// The identities of a message for its readings with and without a timestamp.
+#[derive(Default)]
+struct Identities {
+    /// The same content is the same reading, whoever has repeated it.
+    timed: Identity,
+    /// The same content may be a new reading, unless the broker says that it repeats this packet.
+    untimed: Identity,
+}
+
+impl Pipeline {
+    /// Takes the message with the last number.
+    pub fn take(&mut self, message: &Message, origin: Origin, now: Now) {
+        // An empty message removes a retained one.
+        if message.payload.is_empty() {
+            return;
+        }
+        let mut identities = Identities::default();
+        if self.windows.is_used() {
+            let timed = fingerprint(&[message.topic.as_bytes(), &message.payload]);
+            let untimed = fingerprint(&[&timed.to_le_bytes(), &origin.packet_id.to_le_bytes()]);
+            identities.timed =
+                Identity { fingerprint: timed, is_counted: self.windows.has_counted(timed), is_used: false };
+            let is_counted = origin.is_duplicate && self.windows.has_counted(untimed);
+            identities.untimed = Identity { fingerprint: untimed, is_counted, is_used: false };
+        }
+        // The inputs are lent out, so that the rest can change meanwhile.
+        let inputs = std::mem::take(&mut self.inputs);
+        let mut is_wanted = false;
+        for input in inputs.iter().filter(|input| input.takes(&message.topic)) {
+            is_wanted = true;
+            if let Err((payload, reason)) = self.parse(input, message, &mut identities, now) {
+                self.rejected.add(&Subject::Message(message.topic.clone(), payload), &reason, now.running);
+            }
+        }
+        self.inputs = inputs;
+        if !is_wanted {
+            let subject = Subject::Message(message.topic.clone(), message.payload.clone());
+            self.rejected.add(&subject, "its topic is no longer among the topics", now.running);
+        }
+        for identity in [identities.timed, identities.untimed].iter().filter(|identity| identity.is_used) {
+            self.windows.remember(identity.fingerprint, origin.unacknowledged);
+        }
+    }
+
+    /// Passes on the readings of a message. The error has the part of the payload that was not understood, and why.
+    fn parse(
+        &mut self,
+        input: &Input,
+        message: &Message,
+        identities: &mut Identities,
+        now: Now,
+    ) -> Result<(), (Vec<u8>, String)> {
+        let refuse = |reason: &str| (message.payload.clone(), reason.to_owned());
+        let text = self.text(message).map_err(refuse)?;
+        let arrival = nanoseconds(now.unix);
+        if text.starts_with(['{', '[']) {
+            for parsed in json::parse(text, &input.layout, arrival).map_err(|error| refuse(&error))? {
+                self.warn_of_rounding(&parsed.reading);
+                self.pass(parsed, input, &message.topic, identities, now);
+            }
+            return Ok(());
+        }
+        let mut invalid = Vec::new();
+        let mut first_error = None;
+        for line in (Lines { rest: text, precision: input.precision, now: arrival }) {
+            match line {
+                Ok(parsed) => self.pass(parsed, input, &message.topic, identities, now),
+                Err(line) => {
+                    invalid.push(line.line);
+                    first_error.get_or_insert(line.error);
+                }
+            }
+        }
+        match first_error {
+            Some(error) => {
+                Err((invalid.join("\n").into(), format!("it is neither JSON nor line protocol: {error}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// A message's text, if the memory can hold its readings.
+    fn text<'a>(&self, message: &'a Message) -> Result<&'a str, &'static str> {
+        if message.payload.len() > MAX_PAYLOAD_BYTES {
+            return Err("it is larger than 256 KiB");
+        }
+        let text = str::from_utf8(&message.payload).map_err(|_| "it is not UTF-8")?;
+        let text = text.trim_start_matches('\u{feff}').trim_ascii_start();
+        let count = |wanted| text.bytes().filter(|byte| *byte == wanted).count();
+        let readings = count(if text.starts_with(['{', '[']) { b'{' } else { b'\n' });
+        let bytes = readings.saturating_mul(READING_BYTES + message.topic.len()).saturating_add(text.len());
+        if count(b',') > MAX_FIELDS || bytes.saturating_mul(self.sinks.outputs.len()) > MAX_READINGS_BYTES {
+            return Err("it has too many readings or fields");
+        }
+        Ok(text)
+    }
+
+    fn warn_of_rounding(&mut self, reading: &Reading) {
+        if !self.has_warned_of_rounding
+            && let Some((name, _)) = reading
+                .fields
+                .iter()
+                .find(|(_, value)| value.number().is_some_and(|number| number.abs() >= EXACT_INTEGERS))
+        {
+            self.has_warned_of_rounding = true;
+            log::warn!(
+                "the field {name:?} is above 2^53, and numbers of JSON are floats: it is rounded to 16 digits"
+            );
+        }
+    }
+
+    fn pass(&mut self, parsed: Parsed, input: &Input, topic: &str, identities: &mut Identities, now: Now) {
+        let Parsed { mut reading, has_timestamp } = parsed;
+        if let Some(key) = &input.topic_tag {
+            reading.series.tags.insert(key.clone(), topic.to_owned());
+        }
+        let Some(reading) = reading.filtered(&input.filter) else { return };
+        self.last_time = reading.time;
+        let is_dropped = self.windows.drops(&reading);
+        if !is_dropped {
+            self.sinks.add(&reading, self.sequence, now.running);
+        }
+        let identity = if has_timestamp { &mut identities.timed } else { &mut identities.untimed };
+        if identity.is_counted {
+            return;
+        }
+        let (is_taken, refusal) =
+            self.with_emitter(now.running, |windows, emit| windows.add(&reading, now.running, emit));
+        if is_taken {
+            identity.is_used = true;
+            self.unsaved.get_or_insert((self.sequence, now.running));
+        }
+        match refusal {
+            Some(refusal) if is_dropped => {
+                self.rejected.add(&Subject::Reading(reading, None), refusal.reason(), now.running)
+            }
+            Some(refusal) => self.report_uncounted(refusal, now),
+            None => {}
+        }
+    }
+
+    /// Reports a reading that reaches the outputs, but no window.
+    fn report_uncounted(&mut self, refusal: Refusal, now: Now) {
+        if self.uncounted.replace((refusal, now.running)).is_none_or(|(earlier, _)| earlier != refusal) {
+            log::warn!("a reading is missing from the statistics: {}", refusal.reason());
+        }
+    }
+}
