@@ -34,7 +34,7 @@ struct Forwarder {
 pub fn run() -> Result<(), String> {
     let data = settings::data_directory(IMAGE, "the open windows and the readings that are set aside")?;
     let storage = Storage {
-        is_volume: !data.starts_with("/tmp"),
+        is_volume: data.as_os_str() != "/tmp",
         data,
         queue_bytes: settings::size(&IMAGE.variable("QUEUE_BYTES"))?.unwrap_or(QUEUE_BYTES),
         rejected_bytes: settings::size(&IMAGE.variable("REJECTED_BYTES"))?.unwrap_or(REJECTED_BYTES),
