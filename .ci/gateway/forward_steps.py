@@ -7,7 +7,7 @@ import sys
 import time
 import urllib.error
 
-from forward_lab import Lab, Receiver, get, reading, start_influxdb
+from forward_lab import TOPIC, Lab, Receiver, get, reading, start_influxdb
 from harness import isolate_if_possible, passed, run
 
 # An hour ago, at the start of a minute. VictoriaMetrics drops what is older than a month.
@@ -198,6 +198,36 @@ def windows_are_exact_through_a_kill_and_an_invalid_edit(lab: Lab) -> None:
     lab.expect_problem("InvalidConfiguration", "telegraf.conf:3")
 
 
+def all_limits_together_fit_into_8_mib(lab: Lab) -> None:
+    receiver = Receiver()
+    down = Receiver()
+    down.status = 503
+    config = f"""{OFTEN}
+        [[aggregators.basicstats]]
+          period = "1h"
+        [[outputs.prometheus_client]]
+          listen = "127.0.0.1:{lab.ports["exporter"]}"
+        {http(f"http://127.0.0.1:{receiver.server_port}", 'content_encoding = "gzip"')}
+        [[outputs.http]]
+          url = "http://127.0.0.1:{down.server_port}"
+          data_format = "prometheusremotewrite"
+    """
+    lab.deploy("limits", config)
+    wide = [reading(f"wide{name}", PAST, **{f"f{field}": 1.5 for field in range(15_000)}) for name in range(6)]
+    many = json.dumps([json.loads(reading(f"m{name}", PAST, f=1)) for name in range(1000)])
+    lines = "\n".join(f"line,id={number} f=1 5" for number in range(6000))
+    run("mosquitto_pub", "-p", str(lab.ports["broker"]), "-q", "1", "-t", TOPIC, "-s", stdin=lines)
+    lab.publish([*wide, many, "x" * 500_000, *wide, reading("last", PAST, n=1)])
+
+    def has_arrived() -> bool:
+        get(f"http://127.0.0.1:{lab.ports['exporter']}/metrics")
+        return any(b'"name":"last"' in body for _, _, body in receiver.requests)
+
+    lab.wait("the last reading", has_arrived)
+    lab.wait("the problem", lambda: "no room for more series" in lab.condition("sampan.dev/Problem").get("message", ""))
+    assert restarts(lab) == 0
+
+
 STEPS = [
     all_outputs_get_the_readings_of_both_pollers,
     refused_readings_are_set_aside_and_can_be_tried_again,
@@ -206,15 +236,16 @@ STEPS = [
     faulty_responses_end_only_their_connection,
     tls_works_through_a_proxy_and_for_scrapes,
     a_backlog_behind_a_limit_of_20_does_not_wait_for_the_interval,
+    all_limits_together_fit_into_8_mib,
     windows_are_exact_through_a_kill_and_an_invalid_edit,
 ]
 
 
-def main(sampan: str) -> None:
+def main(sampan: str, *names: str) -> None:
     isolate_if_possible()
     with Lab(sampan) as lab:
         lab.start()
-        for step in STEPS:
+        for step in [globals()[name] for name in names] or STEPS:
             started = time.monotonic()
             step(lab)
             passed(f"{step.__name__.replace('_', ' ')} ({time.monotonic() - started:.0f} s)")

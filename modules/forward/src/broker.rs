@@ -181,7 +181,7 @@ impl Broker {
     /// Since when the broker could have sent any message that it has.
     pub fn free_since(&self) -> Option<Duration> {
         let pace = self.pace.as_ref()?;
-        (!self.has_declined && !pace.is_at_peak(self.unacknowledged.len())).then_some(pace.released_at)
+        (!self.has_declined && !pace.may_hold_back(self.unacknowledged.len())).then_some(pace.released_at)
     }
 
     pub fn problems(&self) -> Vec<Problem> {

@@ -90,21 +90,21 @@ impl Pace {
 
     /// Some or all of `count` messages are being acknowledged.
     pub fn acknowledged(&mut self, count: usize, now: Duration) {
-        let is_at_peak = self.is_at_peak(count);
-        if is_at_peak || (count >= USUAL_LIMIT && now >= self.arrived_at + PATIENCE) {
+        if count >= self.peak || (count >= USUAL_LIMIT && now >= self.arrived_at + PATIENCE) {
             let time = REFILL.1.max(REFILL.0 * count.min(100) as u32);
             let was_guessed = self.waits_from(count).is_some_and(|time| now >= time);
             self.probe = Some(Probe { count, deadline: now + time, was_guessed, has_arrival: false });
         }
-        if is_at_peak {
+        if self.may_hold_back(count) {
             self.released_at = now;
         }
         self.longest_gap = Duration::ZERO;
     }
 
-    /// Whether the broker has never sent more than these.
-    pub fn is_at_peak(&self, count: usize) -> bool {
-        count > 0 && count >= self.peak
+    /// Whether the broker may have messages that it does not send while `count` are unacknowledged.
+    pub fn may_hold_back(&self, count: usize) -> bool {
+        let is_plausible = count >= USUAL_LIMIT.min(self.maximum) || self.right_guesses > 0;
+        count >= self.peak && count > 0 && is_plausible
     }
 
     /// From when on the broker is taken to wait for `count` messages, unless another arrives.

@@ -241,9 +241,12 @@ fn servers(kind: &str, section: &Section<'_>, context: &mut Context<'_>) -> Resu
     let mut texts = if kind == "http" { Vec::new() } else { section.strings("urls")? };
     let key = if kind == "http" || section.has("url") { "url" } else { "urls" };
     texts.extend(keys::secret(section, "url")?);
-    // Telegraf's default is its own machine, where a pod has no database.
     if texts.is_empty() {
-        return Err(section.missing(key));
+        let default = if kind == "http" { "http://127.0.0.1:8080/telegraf" } else { "http://127.0.0.1:8086" };
+        context
+            .warnings
+            .push(section.about(key, &format!("is missing, so it is {default} in the pod itself")));
+        texts.push(default);
     }
     let tls = keys::tls(section)?;
     let mut verification = Verification::Host;

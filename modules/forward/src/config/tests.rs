@@ -64,7 +64,6 @@ fn a_mistake_is_named_with_its_line() {
         ("tls_min_version = 'TLS13'", "a.conf:3: tls_min_version cannot"),
         ("http_headers = {A = \"b\\r\\nC: d\"}", "a.conf:3: A has a line break"),
         ("[[outputs.influxdb]]\nurls = ['udp://db:8089']", "a.conf:4: urls must be http://"),
-        ("[[outputs.http]]", "a.conf:3: url is missing"),
         ("[[outputs.http]]\nurl = 'http://h'\ndata_format = 'csv'", "a.conf:5: data_format must be one of"),
         (
             "[[outputs.http]]\nurl = 'http://h'\ntoken_url = 'http://i'",

@@ -17,7 +17,8 @@ const MAX_BYTES: usize = 1 << 20;
 /// The start of a gzip stream without a name or a time.
 const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 /// What servers say about a reading that they refuse.
-const ABOUT_READINGS: [&str; 4] = ["partial write", "unable to parse", "type conflict", "out of order"];
+const ABOUT_READINGS: [&str; 5] =
+    ["partial write", "unable to parse", "cannot parse", "type conflict", "out of order"];
 /// What they say with status 400 when no reading would pass.
 const ABOUT_SETTINGS: [&str; 10] = [
     "unsupported path",
