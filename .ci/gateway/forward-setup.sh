@@ -1,5 +1,5 @@
 # What the forwarder's scenarios need. They source it with the binary of sampan as their first argument.
-# shellcheck disable=SC2034
+# shellcheck shell=bash disable=SC2034
 sampan=$(realpath "$1")
 [ -z "${MODULE:-}" ] || MODULE=$(realpath "$MODULE")
 # shellcheck source=.ci/setup/lib.sh

@@ -236,7 +236,7 @@ class Lab(Cluster):
     def export(self, metric: str) -> list[float]:
         """VictoriaMetrics' values of a metric, one for each timestamp."""
         get(f"{self.victoria}/internal/force_flush")
-        samples = {}
+        samples: dict[int, float] = {}
         for line in get(f"{self.victoria}/api/v1/export?match[]={metric}").splitlines():
             series = json.loads(line)
             samples.update(zip(series["timestamps"], series["values"], strict=True))

@@ -213,9 +213,9 @@ def all_limits_together_fit_into_8_mib(lab: Lab) -> None:
           data_format = "prometheusremotewrite"
     """
     lab.deploy("limits", config)
-    wide = [reading(f"wide{name}", PAST, **{f"f{field}": 1.5 for field in range(15_000)}) for name in range(6)]
-    many = json.dumps([json.loads(reading(f"m{name}", PAST, f=1)) for name in range(1000)])
-    lines = "\n".join(f"line,id={number} f=1 5" for number in range(6000))
+    wide = [reading(f"wide{name}", PAST, **{f"f{field}": 1.5 for field in range(4000)}) for name in range(6)]
+    many = json.dumps([json.loads(reading(f"m{name}", PAST, f=1)) for name in range(600)])
+    lines = "\n".join(f"line,id={number} f=1 5" for number in range(2900))
     run("mosquitto_pub", "-p", str(lab.ports["broker"]), "-q", "1", "-t", TOPIC, "-s", stdin=lines)
     lab.publish([*wide, many, "x" * 500_000, *wide, reading("last", PAST, n=1)])
 

@@ -60,7 +60,8 @@ impl Samples {
     }
 
     pub fn render(&self, config: &Exporter) -> String {
-        let mut text = String::new();
+        // Growing step by step would take twice the memory.
+        let mut text = String::with_capacity(self.bytes);
         let mut family = "";
         for (key, sample) in &self.all {
             let name = key.split('{').next().unwrap_or_default();

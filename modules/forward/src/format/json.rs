@@ -9,13 +9,13 @@ use sampan_telegraf::config::matches;
 use sampan_telegraf::{Series, Tags};
 use serde_json::{Map, Value as Json};
 
-use super::Parsed;
+use super::{MAX_VALUES, Parsed, TOO_MANY_VALUES};
 use crate::reading::{Reading, Value};
 
 /// What parsing takes for an object or a list, for an item of one, and at most for a message, in bytes.
 const CONTAINER_BYTES: usize = 384;
 const ITEM_BYTES: usize = 96;
-const MAX_PARSER_BYTES: usize = 3 << 19;
+const MAX_PARSER_BYTES: usize = 1 << 20;
 /// The longest name of a field that is made of nested keys.
 const MAX_NAME_BYTES: usize = 256;
 const SECOND: i64 = 1_000_000_000;
@@ -78,6 +78,9 @@ pub fn parse(text: &str, layout: &Layout, now: i64) -> Result<Vec<Parsed>, Strin
         if parsed.reading.fields.is_empty() {
             return Err("a reading has no field with a value".into());
         }
+        if parsed.reading.series.tags.len() + parsed.reading.fields.len() > MAX_VALUES {
+            return Err(TOO_MANY_VALUES.into());
+        }
         all.push(parsed);
     }
     Ok(all)
@@ -138,7 +141,7 @@ fn flat(mut object: Map<String, Json>, keys: &Keys, now: i64) -> Result<Parsed, 
 
 /// The values of an object. Keys and indices of nested ones are joined with `_`, and `null` is left out.
 fn leaves(object: Map<String, Json>) -> Result<Vec<(String, Value)>, String> {
-    let mut leaves = Vec::new();
+    let mut leaves = Vec::with_capacity(object.len());
     for (name, json) in object {
         add_leaves(name, json, &mut leaves)?;
     }
@@ -148,6 +151,10 @@ fn leaves(object: Map<String, Json>) -> Result<Vec<(String, Value)>, String> {
 fn add_leaves(name: String, json: Json, leaves: &mut Vec<(String, Value)>) -> Result<(), String> {
     if name.len() > MAX_NAME_BYTES {
         return Err(format!("a name is longer than {MAX_NAME_BYTES} bytes"));
+    }
+    // Each leaf has a copy of the keys above it.
+    if leaves.len() > MAX_VALUES {
+        return Err(TOO_MANY_VALUES.into());
     }
     match json {
         Json::Null => {}

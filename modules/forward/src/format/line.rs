@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use sampan_telegraf::{Series, Tags};
 
-use super::Parsed;
+use super::{MAX_VALUES, Parsed, TOO_MANY_VALUES};
 use crate::reading::{Reading, Value};
 
 /// The characters that a backslash escapes in a measurement, and in tags and field names.
@@ -67,12 +67,18 @@ impl<'a> Lines<'a> {
             let key = self.key().ok_or("a tag is not KEY=VALUE")?;
             let value = self.word(IN_KEY, IN_MEASUREMENT).ok_or("a tag has no value")?;
             tags.insert(key, value);
+            if tags.len() > MAX_VALUES {
+                return Err(TOO_MANY_VALUES);
+            }
         }
         self.rest = self.rest.trim_start_matches(' ');
         let mut fields = Vec::new();
         loop {
             let name = self.key().ok_or("a field is not NAME=VALUE")?;
             fields.push((name, self.value().ok_or("a field has an invalid value")?));
+            if tags.len() + fields.len() > MAX_VALUES {
+                return Err(TOO_MANY_VALUES);
+            }
             if !self.take(',') {
                 break;
             }

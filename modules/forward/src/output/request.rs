@@ -13,7 +13,7 @@ use crate::reading::Reading;
 
 /// A body takes no further reading once it has this size, before compression.
 const FULL_BYTES: usize = 256 << 10;
-const MAX_BYTES: usize = 1 << 20;
+const MAX_BYTES: usize = 640 << 10;
 /// The start of a gzip stream without a name or a time.
 const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 /// What servers say about a reading that they refuse.
@@ -92,7 +92,12 @@ pub fn write(
         match text.len() + protobuf.0.len() {
             ..FULL_BYTES => {}
             FULL_BYTES..=MAX_BYTES => break,
-            _ => return Err(Unfit(place, "it is too large for a request")),
+            _ if place == 0 => return Err(Unfit(place, "it is too large for a request")),
+            // It may fit into a request of its own.
+            _ => {
+                drop((text, protobuf));
+                return write(output, url, entries, place);
+            }
         }
     }
     let mut body = match output.format {

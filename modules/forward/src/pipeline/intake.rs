@@ -14,10 +14,8 @@ use crate::windows::{Refusal, nanoseconds};
 
 const MAX_PAYLOAD_BYTES: usize = 256 << 10;
 /// The most that the readings of one message may take in memory for all outputs, and what one takes besides its text.
-const MAX_READINGS_BYTES: usize = 2 << 20;
+const MAX_READINGS_BYTES: usize = 1 << 20;
 const READING_BYTES: usize = 128;
-/// The most fields of a message.
-const MAX_FIELDS: usize = 16 << 10;
 /// From here on, a float does not have every integer.
 const EXACT_INTEGERS: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
@@ -131,8 +129,8 @@ impl Pipeline {
         let count = |wanted| text.bytes().filter(|byte| *byte == wanted).count();
         let readings = count(if text.starts_with(['{', '[']) { b'{' } else { b'\n' });
         let bytes = readings.saturating_mul(READING_BYTES + message.topic.len()).saturating_add(text.len());
-        if count(b',') > MAX_FIELDS || bytes.saturating_mul(self.sinks.outputs.len()) > MAX_READINGS_BYTES {
-            return Err("it has too many readings or fields");
+        if bytes.saturating_mul(self.sinks.outputs.len()) > MAX_READINGS_BYTES {
+            return Err("it has too many readings");
         }
         Ok(text)
     }

@@ -191,7 +191,8 @@ impl Windows {
     }
 
     pub fn checkpoint(&self) -> Vec<u8> {
-        let mut writer = Writer::default();
+        // Growing step by step would take twice the memory.
+        let mut writer = Writer(Vec::with_capacity(self.bytes * 3 / 4));
         writer.number(FORMAT);
         writer.count(self.fingerprints.len());
         for fingerprint in &self.fingerprints {
