@@ -25,6 +25,9 @@ pub struct Pace {
     patience: Duration,
     /// The highest count of unacknowledged messages on this connection.
     peak: usize,
+    /// The lowest count at which it has waited. Mosquitto 2.0.11 exceeds its limit while it sends a backlog, so that this
+    /// may be far below the peak.
+    limit: Option<usize>,
     right_guesses: u32,
     arrived_at: Duration,
     /// The longest time between two of the unacknowledged messages.
@@ -51,6 +54,7 @@ impl Pace {
             longest_patience,
             patience: PATIENCE,
             peak: 0,
+            limit: None,
             right_guesses: 0,
             arrived_at: now,
             longest_gap: Duration::ZERO,
@@ -73,6 +77,7 @@ impl Pace {
         if now > probe.deadline {
             if probe.was_guessed && !probe.has_arrival {
                 self.patience = self.longest_patience.min(self.patience * 2);
+                self.limit = None;
             }
             self.right_guesses = 0;
             self.probe = None;
@@ -83,6 +88,7 @@ impl Pace {
         if count >= probe.count {
             // The limit may be lower than the peak, as after the messages that a broker repeats on a new connection.
             self.peak = count;
+            self.limit = Some(self.limit.map_or(probe.count, |limit| limit.min(probe.count)));
             self.right_guesses = self.right_guesses.saturating_add(1);
             self.probe = None;
         }
@@ -90,7 +96,10 @@ impl Pace {
 
     /// Some or all of `count` messages are being acknowledged.
     pub fn acknowledged(&mut self, count: usize, now: Duration) {
-        if count >= self.peak || (count >= USUAL_LIMIT && now >= self.arrived_at + PATIENCE) {
+        if count >= self.peak
+            || self.limit == Some(count)
+            || (count >= USUAL_LIMIT && now >= self.arrived_at + PATIENCE)
+        {
             let time = REFILL.1.max(REFILL.0 * count.min(100) as u32);
             let was_guessed = self.waits_from(count).is_some_and(|time| now >= time);
             self.probe = Some(Probe { count, deadline: now + time, was_guessed, has_arrival: false });
@@ -104,7 +113,7 @@ impl Pace {
     /// Whether the broker may have messages that it does not send while `count` are unacknowledged.
     pub fn may_hold_back(&self, count: usize) -> bool {
         let is_plausible = count >= USUAL_LIMIT.min(self.maximum) || self.right_guesses > 0;
-        count >= self.peak && count > 0 && is_plausible
+        (count >= self.peak && count > 0 && is_plausible) || self.limit == Some(count)
     }
 
     /// From when on the broker is taken to wait for `count` messages, unless another arrives.
@@ -114,6 +123,7 @@ impl Pace {
         let silence = match self.right_guesses {
             _ if count == 0 => return None,
             _ if count >= self.maximum => Duration::ZERO,
+            _ if count < self.peak && self.limit == Some(count) => SHORT_PATIENCE.max(unusual),
             _ if count < self.peak => self.longest_patience,
             CERTAIN.. => Duration::ZERO,
             1.. => SHORT_PATIENCE.max(unusual),
@@ -173,6 +183,19 @@ mod tests {
             assert_eq!(requests, expected, "{limit} {gap}");
             assert!(time < 6000 * gap + 60_000, "{limit} {gap}: {time}");
         }
+    }
+
+    #[test]
+    fn a_limit_is_remembered_while_the_broker_exceeds_it() {
+        let at = Duration::from_secs;
+        let mut pace = Pace::new(1000, at(60), at(0));
+        for (count, second) in [(20, 0), (400, 1)] {
+            (1..=count).for_each(|count| pace.arrived(count, at(second)));
+            pace.acknowledged(count, at(1));
+        }
+        (1..=20).for_each(|count| pace.arrived(count, at(2)));
+        assert_eq!(pace.waits_from(20), Some(at(2) + SHORT_PATIENCE));
+        assert_eq!(pace.waits_from(19), Some(at(62)));
     }
 
     #[test]

@@ -177,14 +177,14 @@ impl Pipeline {
         let is_full = self.sinks.is_full();
         let has_unheld = self.last_unheld.is_some_and(|last| last >= self.first_unsafe());
         // Otherwise the outputs that have delivered these readings would get them again.
-        let would_repeat = self.is_volume && self.sinks.is_any_idle() && self.sinks.outputs.len() > 1;
+        let would_repeat = self.is_volume && self.sinks.is_any_ahead() && self.sinks.outputs.len() > 1;
         if pressure == Pressure::Closing && (has_unheld || would_repeat) {
             for output in &mut self.sinks.outputs {
                 output.spill(now);
             }
         }
         // While all outputs are down, the broker keeps the readings, and nothing is gained by a second copy.
-        let holds_up_others = (is_full || pressure == Pressure::BrokerWaits) && self.sinks.is_any_idle();
+        let holds_up_others = (is_full || pressure == Pressure::BrokerWaits) && self.sinks.is_any_ahead();
         if (holds_up_others && self.is_volume) || (is_full && has_unheld) {
             self.sinks.spill_behind(now);
         }

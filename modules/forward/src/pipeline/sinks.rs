@@ -40,10 +40,11 @@ impl Sinks {
         self.outputs.iter().any(|output| !output.is_failing() && output.backlog.memory_count() > 0)
     }
 
-    /// Whether an output could deliver more, if only the broker sent more.
-    pub fn is_any_idle(&self) -> bool {
-        !self.exporters.is_empty()
-            || self.outputs.iter().any(|output| !output.is_behind() && output.backlog.memory_count() == 0)
+    /// Whether an output works, and has delivered messages that another holds back.
+    pub fn is_any_ahead(&self) -> bool {
+        let first = self.first_unsafe();
+        let is_ahead = |output: &Output| !output.is_behind() && output.backlog.first_unsafe() != first;
+        !self.exporters.is_empty() || self.outputs.iter().any(is_ahead)
     }
 
     /// Moves the backlogs of the outputs that are behind to the disk.
