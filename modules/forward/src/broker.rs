@@ -40,6 +40,7 @@ pub struct Broker {
 }
 
 pub enum Arrival {
+    Connected,
     Message(Message, Delivery),
     /// The report of a message that was too large to be received.
     Oversized(String),
@@ -87,7 +88,7 @@ impl Broker {
         })
     }
 
-    /// Waits for an event of the connection or one of `others`, and returns a message if that was the event.
+    /// Waits for an event of the connection or one of `others`, and returns it if it concerns the pipeline.
     pub fn poll(
         &mut self,
         time: Duration,
@@ -103,6 +104,7 @@ impl Broker {
                 log::info!("connected to the broker");
                 self.error = None;
                 self.pace = Some(Pace::new(self.maximum, self.longest_patience, clock()));
+                return Some(Arrival::Connected);
             }
             Event::Disconnected(error) => {
                 self.forget_connection();

@@ -146,6 +146,7 @@ impl Forwarder {
     fn take(&mut self, arrival: Arrival) {
         let now = Now::since(self.started);
         let (message, delivery) = match arrival {
+            Arrival::Connected => return self.pipeline.connected(),
             Arrival::Message(message, delivery) => (message, delivery),
             Arrival::Oversized(report) => {
                 log::error!("gave up {report}");

@@ -48,6 +48,11 @@ struct Identities {
 }
 
 impl Pipeline {
+    /// Notes that a connection to the broker begins.
+    pub fn connected(&mut self) {
+        self.windows.expect_replay();
+    }
+
     /// Takes the message with the last number.
     pub fn take(&mut self, message: &Message, origin: Origin, now: Now) {
         // An empty message removes a retained one.
@@ -78,7 +83,7 @@ impl Pipeline {
             self.rejected.add(&subject, "its topic is no longer among the topics", now.running);
         }
         for identity in [identities.timed, identities.untimed].iter().filter(|identity| identity.is_used) {
-            self.windows.remember(identity.fingerprint, origin.unacknowledged);
+            self.windows.remember(identity.fingerprint, self.last_time, origin.unacknowledged);
         }
     }
 

@@ -86,6 +86,26 @@ fn a_window_is_saved_only_under_pressure_and_counts_a_repeated_message_once() {
 }
 
 #[test]
+fn a_long_replay_counts_once_and_a_late_reading_after_it_counts() {
+    let data = TempDir::new().unwrap();
+    let text = format!("{DATABASE}{SUMS}");
+    let take_all = |pipeline: &mut Pipeline, times: std::ops::Range<u64>| {
+        times.for_each(|time| _ = take(pipeline, &format!("m f=1 {time}")));
+    };
+    let mut killed = open(&data, &text);
+    take_all(&mut killed, 0..1000);
+    killed.secure(Pressure::BrokerWaits, Duration::ZERO);
+
+    let mut pipeline = open(&data, &text);
+    take_all(&mut pipeline, 100..1500);
+    take(&mut pipeline, "m f=0.5 3");
+    pipeline.connected();
+    take_all(&mut pipeline, 900..2000);
+    take(&mut pipeline, "m f=0 11000000000");
+    assert_eq!(deliver(&mut pipeline, 0), ["m f_sum=2000.5 10000000000"]);
+}
+
+#[test]
 fn a_window_that_was_not_delivered_is_emitted_again_after_a_kill() {
     let data = TempDir::new().unwrap();
     let text = format!("{DATABASE}{SUMS}");

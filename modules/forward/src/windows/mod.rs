@@ -2,6 +2,8 @@
 //!
 //! A checkpoint has the fingerprints of the last messages that it includes. The broker sends a message again if the
 //! forwarder is killed between the checkpoint and the acknowledgement, and the fingerprint keeps it from counting twice.
+//! A broker that was killed too may repeat more than those, in their order. So at the beginning of a connection, older
+//! readings count as repeated if their series has had later ones.
 
 mod statistics;
 #[cfg(test)]
@@ -37,7 +39,12 @@ pub type Emit<'a> = &'a mut dyn FnMut(Reading);
 pub struct Windows {
     aggregators: Vec<(Aggregator, Tracks)>,
     bytes: usize,
-    fingerprints: VecDeque<u64>,
+    /// With the time of each message's last reading.
+    fingerprints: VecDeque<(u64, i64)>,
+    /// The latest time of a message whose fingerprint is no longer kept.
+    horizon: i64,
+    /// Whether the connection has brought no new reading yet.
+    may_replay: bool,
     /// How many fingerprints are kept.
     reach: usize,
 }
@@ -72,7 +79,14 @@ impl Refusal {
 impl Windows {
     pub fn new(aggregators: Vec<Aggregator>) -> Self {
         let aggregators = aggregators.into_iter().map(|aggregator| (aggregator, Tracks::new())).collect();
-        Self { aggregators, bytes: 0, fingerprints: VecDeque::new(), reach: FINGERPRINTS.0 }
+        Self {
+            aggregators,
+            bytes: 0,
+            fingerprints: VecDeque::new(),
+            horizon: i64::MIN,
+            may_replay: true,
+            reach: FINGERPRINTS.0,
+        }
     }
 
     pub fn is_used(&self) -> bool {
@@ -85,16 +99,23 @@ impl Windows {
     }
 
     pub fn has_counted(&self, fingerprint: u64) -> bool {
-        self.fingerprints.contains(&fingerprint)
+        self.fingerprints.iter().any(|(own, _)| *own == fingerprint)
+    }
+
+    /// Notes that a connection begins, on which the broker may repeat messages.
+    pub fn expect_replay(&mut self) {
+        self.may_replay = true;
     }
 
     /// Notes that a message is counted. `unacknowledged` messages may come again, and as many whose acknowledgements
     /// are on their way.
-    pub fn remember(&mut self, fingerprint: u64, unacknowledged: usize) {
+    pub fn remember(&mut self, fingerprint: u64, time: i64, unacknowledged: usize) {
         self.reach = self.reach.max(2 * unacknowledged).min(FINGERPRINTS.1);
-        self.fingerprints.push_back(fingerprint);
-        while self.fingerprints.len() > self.reach {
-            self.fingerprints.pop_front();
+        self.fingerprints.push_back((fingerprint, time));
+        while self.fingerprints.len() > self.reach
+            && let Some((_, time)) = self.fingerprints.pop_front()
+        {
+            self.horizon = self.horizon.max(time);
         }
     }
 
@@ -108,6 +129,9 @@ impl Windows {
                 Ok(is_counted) => is_taken |= is_counted,
                 Err(why) => refusal = Some(why),
             }
+        }
+        if is_taken {
+            self.may_replay = false;
         }
         (is_taken, refusal)
     }
@@ -126,8 +150,13 @@ impl Windows {
         }
         let key = encode_series(&reading.series);
         let index = reading.time.div_euclid(nanoseconds(aggregator.period));
-        if tracks.get(&key).is_some_and(|track| !track.takes(index)) {
-            return Err(Refusal::Late);
+        if let Some(track) = tracks.get(&key) {
+            if self.may_replay && reading.time <= self.horizon && track.has_reached(reading.time) {
+                return Ok(false);
+            }
+            if !track.takes(index) {
+                return Err(Refusal::Late);
+            }
         }
         if self.bytes + growth(tracks, &key, index, &reading) > MAX_BYTES {
             self.make_room(place, &key, reading.time, emit);
@@ -195,9 +224,11 @@ impl Windows {
         let mut writer = Writer(Vec::with_capacity(self.bytes * 3 / 4));
         writer.number(FORMAT);
         writer.count(self.fingerprints.len());
-        for fingerprint in &self.fingerprints {
+        for (fingerprint, time) in &self.fingerprints {
             writer.number(*fingerprint);
+            writer.signed(*time);
         }
+        writer.signed(self.horizon);
         writer.count(self.aggregators.len());
         for (aggregator, tracks) in &self.aggregators {
             writer.signed(nanoseconds(aggregator.period));
@@ -221,7 +252,8 @@ impl Windows {
         if reader.number()? != FORMAT {
             return None;
         }
-        let fingerprints = reader.list(Reader::number)?;
+        let fingerprints = reader.list(|reader| Some((reader.number()?, reader.signed()?)))?;
+        let horizon = reader.signed()?;
         let mut saved = reader.list(|reader| {
             let period = Duration::from_nanos(reader.number()?);
             let statistics = reader.list(|reader| Statistic::from_name(&reader.string()?))?;
@@ -233,6 +265,7 @@ impl Windows {
         })?;
         self.reach = self.reach.max(fingerprints.len());
         self.fingerprints = fingerprints.into();
+        self.horizon = horizon;
         // Among aggregators of one period, those with unchanged statistics find their own windows first.
         for must_match in [true, false] {
             for (aggregator, own) in self.aggregators.iter_mut().filter(|(_, own)| own.is_empty()) {

@@ -101,6 +101,10 @@ impl Summary {
         }
     }
 
+    pub fn last_time(&self) -> i64 {
+        self.last.0
+    }
+
     /// A statistic, unless these values have none.
     pub fn get(&self, statistic: Statistic) -> Option<Value> {
         let difference = self.last.1 - self.first.1;

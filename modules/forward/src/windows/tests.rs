@@ -93,7 +93,7 @@ fn a_silent_series_is_closed_by_the_clock_unless_its_readings_may_wait_at_the_br
 fn a_checkpoint_keeps_the_windows_and_what_they_have_counted() {
     let mut before = sums();
     add(&mut before, &["m f=0 1", "m f=0 11", "m f=0 21", "m f=1 31"]);
-    before.remember(7, 1);
+    before.remember(7, 0, 1);
     let checkpoint = before.checkpoint();
 
     let mut after = windows("period = '10s'\nstats = ['sum']");

@@ -40,6 +40,12 @@ impl Track {
             || !self.forgotten.iter().any(|(first, last)| (*first..=*last).contains(&index))
     }
 
+    /// Whether a reading of this time or a later one was counted.
+    pub fn has_reached(&self, time: i64) -> bool {
+        let mut summaries = self.windows.iter().flat_map(|window| &window.fields);
+        summaries.any(|(_, summary)| summary.last_time() >= time)
+    }
+
     /// At most the bytes by which a reading makes the track grow.
     pub fn growth(&self, index: i64, reading: &Reading) -> usize {
         let window = self.windows.iter().find(|window| window.index == index);
