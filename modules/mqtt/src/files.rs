@@ -111,6 +111,15 @@ impl Contents {
         self.0.extend(other.0);
     }
 
+    /// Records that the settings do without a part. Its key has no path.
+    pub fn note_lacking(&mut self, part: &str) {
+        self.0.insert(part.to_owned(), Rc::default());
+    }
+
+    pub fn lacks(&self, part: &str) -> bool {
+        self.0.contains_key(part)
+    }
+
     /// Each key and each content follows its length.
     pub fn encode(&self) -> Vec<u8> {
         let mut output = Vec::new();

@@ -59,6 +59,10 @@ impl Passwords {
         Self([(user.to_owned(), hash)].into())
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn verify(&self, user: &str, password: &[u8]) -> bool {
         // An unknown user takes as long as a known one.
         let known = self.0.get(user);

@@ -38,6 +38,7 @@ pub use self::connection::ConnectionId;
 use self::connection::{Connection, Phase, Role};
 pub use self::link::Dial;
 use self::metrics::Counters;
+pub use self::problems::Losses;
 use self::problems::{Incident, Incidents};
 pub use self::routes::is_shared;
 pub use self::start::Resources;

@@ -34,7 +34,13 @@ pub enum Incident {
     RefusedRemotely(usize),
     SharedClientId,
     Damage,
+    /// An edit has ended a log that is not persistent, with messages in it.
+    BacklogDiscarded,
 }
+
+/// The losses of data that no edit cures, each with the time for which it is still reported.
+#[derive(Default)]
+pub struct Losses(Vec<(Incident, Problem, Duration)>);
 
 #[derive(Default)]
 pub struct Incidents {
@@ -58,7 +64,7 @@ impl Incidents {
             Incident::LimitReached => ("LimitReached", Cause::Other, EVENT_TIME),
             Incident::RefusedRemotely(_) => ("MessagesRejected", Cause::Peer, 2 * TAKEOVER_TIME),
             Incident::SharedClientId => ("DuplicateClientId", Cause::Peer, TAKEOVER_TIME),
-            Incident::Damage => ("DataLost", Cause::Other, DAMAGE_TIME),
+            Incident::Damage | Incident::BacklogDiscarded => ("DataLost", Cause::Other, DAMAGE_TIME),
         };
         let entry =
             self.recent.entry(incident).or_insert_with(|| (Problem::new(reason, cause, message()), now));
@@ -92,9 +98,49 @@ impl Broker {
     /// All that is wrong now.
     pub fn problems(&mut self) -> Vec<Problem> {
         let now = self.state.now;
+        self.record_damage();
+        self.incidents.recent.retain(|_, (_, until)| now < *until);
+        let mut all: Vec<_> = self.incidents.recent.values().map(|(problem, _)| problem.clone()).collect();
+        all.extend(self.storage_problem());
+        for index in 0..self.bridges.len() {
+            self.add_bridge_problems(index, &mut all);
+        }
+        all
+    }
+
+    /// What the broker that follows this one in its container must go on reporting.
+    pub fn take_losses(&mut self) -> Losses {
+        let now = self.state.now;
+        self.record_damage();
+        let has_backlog = self.state.queues.keys().any(|id| self.log.backlog(*id).messages > 0);
+        if has_backlog && !self.log.keeps_state() {
+            self.incidents.record(Incident::BacklogDiscarded, now, || {
+                "an edit of the configuration has discarded queued messages, because persistence is off; mount a volume \
+                 at persistence_location, and remove `persistence false` if it is set"
+                    .to_owned()
+            });
+        }
+        let mut losses = Vec::new();
+        for incident in [Incident::Damage, Incident::BacklogDiscarded] {
+            if let Some((problem, until)) = self.incidents.recent.remove(&incident) {
+                losses.push((incident, problem, until.saturating_sub(now)));
+            }
+        }
+        Losses(losses)
+    }
+
+    /// Goes on reporting the losses of the former broker.
+    pub fn inherit(&mut self, losses: Losses) {
+        for (incident, problem, time) in losses.0 {
+            self.incidents.recent.insert(incident, (problem, self.state.now + time));
+        }
+    }
+
+    /// Records the damage that the log has found since the last call.
+    fn record_damage(&mut self) {
         let statistics = &self.log.statistics;
         if std::mem::replace(&mut self.incidents.damaged, statistics.damaged) < statistics.damaged {
-            self.incidents.record(Incident::Damage, now, || {
+            self.incidents.record(Incident::Damage, self.state.now, || {
                 format!(
                     "{} in {} is damaged or missing, so messages, sessions or retained messages may be lost; the \
                      container's log has the details; check the volume's disk",
@@ -103,13 +149,6 @@ impl Broker {
                 )
             });
         }
-        self.incidents.recent.retain(|_, (_, until)| now < *until);
-        let mut all: Vec<_> = self.incidents.recent.values().map(|(problem, _)| problem.clone()).collect();
-        all.extend(self.storage_problem());
-        for index in 0..self.bridges.len() {
-            self.add_bridge_problems(index, &mut all);
-        }
-        all
     }
 
     fn storage_problem(&mut self) -> Option<Problem> {

@@ -30,6 +30,8 @@ pub struct Parser {
     pub warnings: Vec<String>,
     /// The mistakes that cost service, with which the broker runs nevertheless.
     pub faults: Vec<String>,
+    /// The ports of the WebSocket listeners that are left out for a mistake, with that mistake.
+    pub closed: Vec<(u16, String)>,
 }
 
 /// What became of an option.
@@ -50,6 +52,7 @@ impl Parser {
             named_location: None,
             files: Files::default(),
             faults: Vec::new(),
+            closed: Vec::new(),
             warnings: Vec::new(),
         }
     }
@@ -298,7 +301,7 @@ impl Parser {
             );
         }
         check_ports(&config)?;
-        for listener in &mut config.listeners {
+        for mut listener in std::mem::take(&mut config.listeners) {
             self.inherit(&mut listener.security, login);
             if is_implicit && listener.security.login.is_none() {
                 listener.addresses = values::addresses("localhost")?;
@@ -309,7 +312,13 @@ impl Parser {
                         .to_owned(),
                 );
             }
-            self.check(listener).map_err(|why| format!("listener {}: {why}", listener.port))?;
+            match self.check(&listener) {
+                Ok(()) => config.listeners.push(listener),
+                Err(why) if listener.protocol == Protocol::WebSocket => {
+                    self.closed.push((listener.port, why))
+                }
+                Err(why) => return Err(format!("listener {}: {why}", listener.port)),
+            }
         }
         for bridge in &config.bridges {
             if bridge.tls.is_insecure && !bridge.tls.accepts_any_name() {

@@ -17,7 +17,7 @@ use sampan_guest::problems::{Cause, Problem};
 pub use self::source::Source;
 pub use self::tls::{BridgeTls, ListenerTls};
 use crate::access::{Access, Acl, Passwords};
-use crate::config::{Config, Listener};
+use crate::config::{Bridge, Config, Listener, Protocol};
 use crate::files::{Contents, Files, Watch};
 
 /// The name of the copy in the data directory.
@@ -40,8 +40,10 @@ pub struct Settings {
 #[derive(Default)]
 pub struct Report {
     pub warnings: Vec<String>,
-    /// Refused edits, and mistakes that cost service.
+    /// Refused edits, and mistakes that leave a bridge or all clients without service. The pod counts as not ready.
     pub errors: Vec<String>,
+    /// Mistakes that lock out only some clients. A site may have run with them for years, so they stop no Release.
+    pub faults: Vec<String>,
 }
 
 /// Checks a configuration against its container.
@@ -58,7 +60,8 @@ pub struct Loader {
     watch: Watch,
 }
 
-/// Whether a file is fatal that the broker can run without: one of a bridge, or a password file without an entry.
+/// Whether a file is fatal that the broker can run without: one of a bridge or of a WebSocket listener, or a password file
+/// without an entry.
 #[derive(Clone, Copy, PartialEq)]
 enum Demand {
     AllFiles,
@@ -66,21 +69,29 @@ enum Demand {
 }
 
 /// Settings that are being put together.
-#[derive(Default)]
 struct Draft {
+    demand: Demand,
     report: Report,
     contents: Contents,
 }
 
 impl Report {
     pub fn problems(&self) -> impl Iterator<Item = Problem> {
-        self.errors.iter().map(|error| Problem::new("InvalidConfiguration", Cause::Settings, error))
+        let errors = self.errors.iter().map(|error| (Cause::Settings, error));
+        let faults = self.faults.iter().map(|fault| (Cause::Other, fault));
+        errors.chain(faults).map(|(cause, message)| Problem::new("InvalidConfiguration", cause, message))
     }
 
     /// Listeners share files, whose mistakes are told once.
     fn add_error(&mut self, error: String) {
         if !self.errors.contains(&error) {
             self.errors.push(error);
+        }
+    }
+
+    fn add_fault(&mut self, fault: String) {
+        if !self.faults.contains(&fault) {
+            self.faults.push(fault);
         }
     }
 
@@ -127,8 +138,15 @@ impl Loader {
         })
     }
 
+    /// The last valid settings, for a configuration with which the broker has failed to start. If that is the last valid
+    /// one itself, no edit is to blame, and the error stands.
+    pub fn fall_back(&mut self, failed: &Config, error: String) -> Result<Settings, String> {
+        let former = self.load_last_valid(&error)?;
+        if former.config == *failed { Err(error) } else { Ok(former) }
+    }
+
     /// The settings with the last valid configuration, because the present one has this error.
-    pub fn load_last_valid(&mut self, error: &str) -> Result<Settings, String> {
+    fn load_last_valid(&mut self, error: &str) -> Result<Settings, String> {
         let files = Files::in_copy(CONFIGURATION, &self.last_valid);
         let mut settings = self.assemble(files, Demand::EssentialFiles).map_err(|_| error.to_owned())?;
         settings.report.errors.retain(|other| other != error);
@@ -160,54 +178,91 @@ impl Loader {
     fn assemble(&mut self, files: Files, demand: Demand) -> Result<Settings, String> {
         let (config, parser) = self.source.parse(files);
         self.watch.extend(parser.files.watch);
-        let config = config?;
+        let mut config = config?;
         (self.check)(&config)?;
-        let report = Report { warnings: parser.warnings, errors: parser.faults };
-        let mut draft = Draft { report, contents: parser.files.seen };
-        let scratch = self.scratch.clone();
+        let report = Report { warnings: parser.warnings, errors: Vec::new(), faults: parser.faults };
+        let mut draft = Draft { demand, report, contents: parser.files.seen };
+        let mut closed = parser.closed;
         let mut access = Vec::new();
         let mut listeners = Vec::new();
-        for listener in &config.listeners {
-            access.push(self.access(&mut draft, listener, demand)?);
-            let part = tls::listener_part(listener);
-            listeners
-                .push(self.part(&mut draft, &part, |files| ListenerTls::load(listener, files, &scratch))?);
+        for listener in std::mem::take(&mut config.listeners) {
+            match self.listener(&mut draft, &listener) {
+                Ok((rules, tls)) => {
+                    access.push(rules);
+                    listeners.push(tls);
+                    config.listeners.push(listener);
+                }
+                Err(why) if listener.protocol == Protocol::WebSocket => closed.push((listener.port, why)),
+                Err(why) => return Err(why),
+            }
         }
-        let mut bridges = Vec::new();
-        for bridge in &config.bridges {
-            let part = tls::bridge_part(bridge);
-            bridges.push(
-                match self.part(&mut draft, &part, |files| BridgeTls::load(bridge, files, &scratch)) {
-                    Err(error) if demand == Demand::EssentialFiles => {
-                        draft.report.add_error(error);
-                        Some(BridgeTls::unchecked(bridge))
-                    }
-                    other => other?,
-                },
-            );
+        // Version 0.5 ignored WebSocket listeners, so their mistakes must not stop a broker that has run with them.
+        for (port, why) in closed {
+            if config.listeners.is_empty() || !self.do_without(&mut draft, &format!("websocket {port}")) {
+                return Err(format!("listener {port}: {why}"));
+            }
+            draft.report.add_fault(format!("listener {port} stays closed: {why}"));
         }
-        Ok(Settings { config, access, listeners, bridges, report: draft.report, contents: draft.contents })
+        let bridges = config.bridges.iter().map(|bridge| self.bridge(&mut draft, bridge));
+        let bridges = bridges.collect::<Result<_, _>>()?;
+        let mut report = draft.report;
+        if !config.listeners.iter().zip(&access).any(|(listener, rules)| admits_somebody(listener, rules)) {
+            report.errors.append(&mut report.faults);
+        }
+        Ok(Settings { config, access, listeners, bridges, report, contents: draft.contents })
     }
 
-    fn access(&mut self, draft: &mut Draft, listener: &Listener, demand: Demand) -> Result<Access, String> {
+    /// Whether the draft may do without a part, which it then records. What the last valid settings have lacked too is no
+    /// reason to refuse an edit.
+    fn do_without(&self, draft: &mut Draft, part: &str) -> bool {
+        let is_allowed = draft.demand == Demand::EssentialFiles || self.last_valid.lacks(part);
+        if is_allowed {
+            draft.contents.note_lacking(part);
+        }
+        is_allowed
+    }
+
+    fn listener(
+        &mut self,
+        draft: &mut Draft,
+        listener: &Listener,
+    ) -> Result<(Access, Option<ListenerTls>), String> {
+        let access = self.access(draft, listener)?;
+        let scratch = self.scratch.clone();
+        let part = tls::listener_part(listener);
+        let tls = self.part(draft, &part, |files| ListenerTls::load(listener, files, &scratch))?;
+        Ok((access, tls))
+    }
+
+    fn bridge(&mut self, draft: &mut Draft, bridge: &Bridge) -> Result<Option<BridgeTls>, String> {
+        let scratch = self.scratch.clone();
+        let part = tls::bridge_part(bridge);
+        match self.part(draft, &part, |files| BridgeTls::load(bridge, files, &scratch)) {
+            Err(error) if self.do_without(draft, &part) => {
+                draft.report.add_error(error);
+                Ok(Some(BridgeTls::unchecked(bridge)))
+            }
+            other => other,
+        }
+    }
+
+    fn access(&mut self, draft: &mut Draft, listener: &Listener) -> Result<Access, String> {
         let security = &listener.security;
         let mut passwords = security.login.as_ref().map(|(user, password)| Passwords::single(user, password));
         if let Some(file) = &security.password_file {
             let strictly = |files: &mut Files| Passwords::check(file, &files.text(file)?);
             let (valid, skipped) = match self.part(draft, "passwords", strictly) {
-                Err(_) if demand == Demand::EssentialFiles => {
+                Err(_) if self.do_without(draft, &format!("passwords {}", file.display())) => {
                     self.part(draft, "passwords", |files| Ok(Passwords::parse(&files.text(file)?)))?
                 }
                 other => other?,
             };
+            let mut skipped = skipped.iter().map(|why| format!("{}:{why}", file.display()));
             // The first line stands for all, which the log has.
-            if let Some(why) = skipped.first() {
-                draft.report.add_error(format!("{}:{why}", file.display()));
+            if let Some(first) = skipped.next() {
+                draft.report.add_fault(first);
             }
-            draft
-                .report
-                .warnings
-                .extend(skipped.iter().skip(1).map(|why| format!("{}:{why}", file.display())));
+            draft.report.warnings.extend(skipped);
             passwords = Some(valid);
         }
         let mut acl = None;
@@ -242,6 +297,11 @@ impl Loader {
         draft.contents.extend(files.seen);
         Ok(value)
     }
+}
+
+fn admits_somebody(listener: &Listener, access: &Access) -> bool {
+    let has_users = access.passwords.as_ref().is_some_and(|passwords| !passwords.is_empty());
+    has_users || access.allow_anonymous || listener.tls.use_identity_as_username
 }
 
 fn remove_copy(directory: &Path) {

@@ -138,3 +138,66 @@ fn the_copy_is_found_in_a_directory_that_is_named_after_the_mistake() {
     site.configure("max_queued_messages 1OOO\npersistence_location @/more");
     assert_eq!(site.loader().load().unwrap().config.max_queued_messages, Some(7));
 }
+
+fn causes(settings: &Settings) -> Vec<Cause> {
+    settings.report.problems().map(|problem| problem.cause).collect()
+}
+
+#[test]
+fn a_broken_websocket_listener_refuses_an_edit_but_stops_no_first_start() {
+    for mistake in ["certfile @/none\nkeyfile @/none", "cafile @/none"] {
+        let site = Site::new();
+        let listener = format!("listener 2\nprotocol websockets\n{mistake}");
+        site.configure(&listener);
+        assert_eq!(causes(&site.start().unwrap()), [Cause::Settings]);
+        remove_copy(site.directory.path());
+        for limit in [8, 9] {
+            site.configure(&format!("{listener}\nmax_queued_messages {limit}"));
+            let settings = site.start().unwrap();
+            assert_eq!(settings.config.max_queued_messages, Some(limit));
+            assert_eq!(settings.config.listeners.len(), 1);
+            assert_eq!(causes(&settings), [Cause::Other]);
+            assert!(settings.report.faults[0].starts_with("listener 2 stays closed"));
+        }
+        site.configure("listener 2\nprotocol websockets");
+        assert_eq!(site.start().unwrap().config.listeners.len(), 2);
+        remove_copy(site.directory.path());
+        site.write("m.conf", &listener);
+        assert!(site.start().is_err(), "no listener is left");
+    }
+}
+
+#[test]
+fn a_file_that_was_always_missing_does_not_refuse_later_edits() {
+    let site = Site::new();
+    remove_copy(site.directory.path());
+    let bridge = "connection c\naddress h\ntopic a out 1\nbridge_cafile @/none";
+    site.configure(&format!("allow_anonymous true\n{bridge}"));
+    assert!(site.start().unwrap().access[0].allow_anonymous);
+    site.configure(bridge);
+    assert!(!site.start().unwrap().access[0].allow_anonymous);
+}
+
+#[test]
+fn locked_out_clients_count_as_not_ready_only_if_nobody_can_connect() {
+    let site = Site::new();
+    site.write("passwords", PASSWORDS);
+    assert_eq!(causes(&site.start().unwrap()), [Cause::Other]);
+    site.write("passwords", "old:hunter2");
+    assert_eq!(causes(&site.start().unwrap()), [Cause::Settings]);
+    site.write("m.conf", "per_listener_settings true\nlistener 1\nlistener 2\nallow_anonymous true");
+    assert_eq!(causes(&site.start().unwrap()), [Cause::Other]);
+    site.write("m.conf", "listener 1");
+    assert_eq!(causes(&site.start().unwrap()), [Cause::Settings]);
+}
+
+#[test]
+fn a_failed_start_is_blamed_on_the_configuration_only_after_an_edit() {
+    let site = Site::new();
+    let mut loader = site.loader();
+    let unchanged = loader.load().unwrap().config;
+    assert!(loader.fall_back(&unchanged, "the disk fails".into()).is_err());
+    site.configure("listener 2");
+    let edited = loader.load().unwrap().config;
+    assert_eq!(loader.fall_back(&edited, "the port is in use".into()).unwrap().config, unchanged);
+}

@@ -39,7 +39,7 @@ pub fn run(arguments: Vec<String>) -> Result<(), String> {
         let mut server = start(settings, &mut edits)?;
         readiness::set(true);
         let stop = server.serve(&mut edits);
-        server.stop();
+        edits.losses = server.stop();
         match stop {
             Stop::Requested => return Ok(()),
             Stop::Displaced => {
@@ -58,8 +58,9 @@ pub fn run(arguments: Vec<String>) -> Result<(), String> {
 
 /// A configuration that fails only when it is tried, for example at a port that is in use, is an invalid one too.
 fn start(settings: Settings, edits: &mut edits::Edits) -> Result<Server, String> {
+    let config = settings.config.clone();
     Server::start(settings, edits).or_else(|error| {
-        let former = edits.loader.load_last_valid(&error)?;
+        let former = edits.loader.fall_back(&config, error)?;
         Server::start(former, edits)
     })
 }

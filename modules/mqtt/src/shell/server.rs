@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sampan_guest::net::{Pollable, TlsSession};
 use sampan_guest::shutdown;
@@ -12,7 +12,7 @@ use wasip2::clocks::{monotonic_clock, wall_clock};
 use super::edits::Edits;
 use super::scrape::Scrape;
 use super::socket::{Connecting, Listener, MAX_WRITE_BYTES, Socket};
-use crate::broker::{Broker, ConnectionId, Dial};
+use crate::broker::{Broker, ConnectionId, Dial, Losses};
 use crate::config::{Config, Protocol};
 use crate::settings::{BridgeTls, ListenerTls, Settings};
 use crate::websocket::WebSocket;
@@ -108,10 +108,11 @@ impl Server {
             listeners.extend(listen(port, addresses)?.into_iter().map(|listener| (listener, index)));
         }
         let broker = Broker::start(config.clone(), access, super::container::resources(&config)?);
-        let broker = broker.map_err(|error| format!("failed to open the log's directory: {error}"))?;
+        let mut broker = broker.map_err(|error| format!("failed to open the log's directory: {error}"))?;
+        broker.inherit(std::mem::take(&mut edits.losses));
         edits.adopt(&config, report, contents);
         // The pod must not count as ready before its problems are known.
-        edits.report(Vec::new());
+        edits.report(broker.problems(), Instant::now());
         config.listeners.iter().for_each(|listener| log::info!("listening on port {}", listener.port));
         Ok(Self {
             config,
@@ -172,16 +173,17 @@ impl Server {
             let has_output = self.write();
             if is_checking {
                 self.checked_at = self.now;
-                edits.report(self.broker.problems());
+                edits.report(self.broker.problems(), Instant::now());
             }
             events = self.wait(has_output);
         }
     }
 
     /// Ends all connections.
-    pub fn stop(mut self) {
+    pub fn stop(mut self) -> Losses {
         self.broker.stop();
         self.write();
+        self.broker.take_losses()
     }
 
     /// Takes up changed passwords, ACLs and certificates, and returns settings whose configuration has changed.

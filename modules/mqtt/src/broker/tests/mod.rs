@@ -59,8 +59,8 @@ fn start(config: &str, disk: &Simulated, number: u64) -> Broker {
     let access = access(&config);
     let (disk, log_bytes, random) =
         (Box::new(disk.clone()), config.log_bytes, [number, number, 0x1234_5678_9abc_def0]);
-    let resources =
-        Resources { disk, lifetime: Lifetime::Persistent, log_bytes, memory_bytes: MEMORY, random };
+    let lifetime = if config.persistence == Some(false) { Lifetime::Temporary } else { Lifetime::Persistent };
+    let resources = Resources { disk, lifetime, log_bytes, memory_bytes: MEMORY, random };
     let mut broker = Broker::start(config, access, resources).unwrap();
     broker.step();
     broker

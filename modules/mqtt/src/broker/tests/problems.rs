@@ -18,6 +18,14 @@ impl Lab {
         );
     }
 
+    /// Starts the broker again within its container.
+    fn edit(&mut self) {
+        self.broker.stop();
+        let losses = self.broker.take_losses();
+        self.restart();
+        self.broker.inherit(losses);
+    }
+
     fn assert_healthy(&mut self) {
         assert_eq!(self.broker.problems(), []);
     }
@@ -145,7 +153,7 @@ fn a_bridges_rejected_messages_are_a_problem_until_they_are_delivered() {
 }
 
 #[test]
-fn damage_is_a_problem_for_an_hour() {
+fn damage_is_a_problem_for_an_hour_also_through_an_edit() {
     let mut lab = Lab::new("");
     lab.register("away", "t");
     publish_all(&mut lab, 0..4, |_| "t");
@@ -154,6 +162,27 @@ fn damage_is_a_problem_for_an_hour() {
     disk.remove(&name).unwrap();
     lab.restart();
     lab.assert_problem("DataLost", Cause::Other, &name);
-    lab.wait(Duration::from_mins(61));
+    lab.wait(Duration::from_mins(30));
+    lab.edit();
+    lab.wait(Duration::from_mins(29));
+    lab.assert_problem("DataLost", Cause::Other, &name);
+    lab.wait(Duration::from_mins(2));
     lab.assert_healthy();
+}
+
+#[test]
+fn an_edit_that_discards_queued_messages_says_so() {
+    for (setting, messages, is_lost) in
+        [("persistence false", 1, true), ("persistence false", 0, false), ("", 1, false)]
+    {
+        let mut lab = Lab::new(setting);
+        lab.register("away", "t");
+        publish_all(&mut lab, 0..messages, |_| "t");
+        lab.edit();
+        if is_lost {
+            lab.assert_problem("DataLost", Cause::Other, "persistence_location");
+        } else {
+            lab.assert_healthy();
+        }
+    }
 }
