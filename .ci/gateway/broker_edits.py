@@ -39,7 +39,24 @@ def house(lab: Lab) -> None:
     check("a larger packet is a problem", await_problem(lab, "house", "MessagesRejected", "limits.memory"))
 
 
+def without_claim(lab: Lab) -> None:
+    """A WebSocket listener that has never had its certificate, and an edit that discards a queue."""
+    settings = OPEN + "listener 9001\nprotocol websockets\ncertfile /none.crt\nkeyfile /none.key\n"
+    lab.deploy("unsaved", {"mosquitto.conf": settings})
+    host = lab.address("unsaved")
+    check("a WebSocket listener without its certificate stops no start", await_problem(lab, "unsaved", "9001 stays closed"))
+    check("and no Release", "sampan.dev/InvalidSettings" not in str(lab.status("unsaved")))
+    reader = Client(socket.create_connection((host, 1883), PATIENCE), 4)
+    reader.connect("reader", False, None, None, 600, {})
+    reader.subscribe("t", 1)
+    reader.leave()
+    check("a message is queued", connect(host, "writer").publish("t", "1", 1), "0x0")
+    lab.configure("unsaved", {"mosquitto.conf": settings + "max_queued_messages 7"})
+    check("an edit that discards it says so", await_problem(lab, "unsaved", "discarded queued messages"))
+
+
 def edits(lab: Lab) -> None:
+    without_claim(lab)
     directory, far = lab.work / "edits", lab.node_address()
     make_files(directory)
     port, far_port = free_port(far), free_port(far)
