@@ -1,14 +1,16 @@
 """The steps of .ci/gateway/forward-scenario. A step is a function whose name says what must hold."""
 
+import functools
 import itertools
 import json
+import shutil
 import ssl
 import sys
 import time
 import urllib.error
 
 from forward_lab import TOPIC, Lab, Receiver, get, reading, start_influxdb
-from harness import isolate_if_possible, passed, run
+from harness import ADD_INTERFACE, isolate, passed, run
 
 # An hour ago, at the start of a minute. VictoriaMetrics drops what is older than a month.
 PAST = int(time.time()) // 60 * 60 - 3600
@@ -49,10 +51,15 @@ def all_outputs_get_the_readings_of_both_pollers(lab: Lab) -> None:
           data_format = "prometheusremotewrite"
         [[outputs.prometheus_client]]
           listen = "127.0.0.1:{lab.ports["exporter"]}"
+          namedrop = ["plc"]
         """,
     )
     lab.publish([reading("m", PAST, volts=230, on=True, text='a "b"'), reading("m", (PAST + 1) * 1000, volts=230.5)])
-    lab.publish([f"m,name=meter volts=0.1 {PAST + 2}000000000"], "opcua/plc/line/readings")
+    lab.publish([f"m,name=meter volts=0.1 {PAST + 2}000000000"], "opcua/plc/readings")
+    array = {f"wave[{index}]": index for index in range(10_000)}
+    lab.publish([reading("plc", PAST, Quality="Good (0x0)", **array)], "opcua/plc/readings")
+    ends = 'select Quality, "wave[0]", "wave[9999]" from plc'
+    lab.expect("the array", lambda: lab.query("plant", ends), [[PAST, "Good (0x0)", 0, 9999]])
     rows = [[PAST, 230, True, 'a "b"'], [PAST + 1, 230.5, None, None], [PAST + 2, 0.1, None, None]]
     lab.expect("InfluxDB's rows", lambda: lab.query("plant", 'select volts, "on", text from m'), rows)
     lab.expect("the remote write", lambda: lab.export("m_volts"), [230, 230.5, 0.1])
@@ -111,12 +118,49 @@ def nothing_is_acknowledged_before_it_has_arrived(lab: Lab) -> None:
     lab.expect_no_problem()
 
 
+def a_full_volume_leaves_readings_with_the_broker(lab: Lab) -> None:
+    data = lab.work / "pods/full/data"
+    data.mkdir(parents=True)
+    run("mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", data)
+    working = Receiver()
+    down = Receiver()
+    down.status = 503
+    outputs = "".join(http(f"http://127.0.0.1:{receiver.server_port}") for receiver in (working, down))
+
+    def numbers(receiver: Receiver) -> set[int]:
+        return {metric["fields"]["n"] for metric in receiver.metrics()}
+
+    try:
+        lab.deploy("full", OFTEN + outputs)
+        (data / "filler").write_bytes(bytes(shutil.disk_usage(data).free))
+        lab.publish(counted("full", range(1500)))
+        lab.wait("the problem", lambda: "takes no readings" in lab.condition("sampan.dev/Problem").get("message", ""))
+        assert restarts(lab) == 0
+        lab.kill_node()
+        down.status = 204
+        for receiver in (working, down):
+            lab.expect("all readings", functools.partial(numbers, receiver), set(range(1500)))
+        lab.expect_no_problem()
+        lab.remove()
+    finally:
+        run("umount", "--lazy", data)
+
+
+def a_damaged_client_id_is_reported(lab: Lab) -> None:
+    data = lab.work / "pods/damaged/data"
+    data.mkdir(parents=True)
+    (data / "client-id").write_bytes(bytes(16))
+    lab.deploy("damaged", influxdb(lab, "damaged"))
+    lab.expect_problem("DataLost", "SAMPAN_MQTT_CLIENT_ID")
+
+
 def faulty_responses_end_only_their_connection(lab: Lab) -> None:
     receiver = Receiver()
     receiver.faults = [
         [b"\x00\xffno HTTP\r\n\r\n"],
         itertools.chain([b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"], itertools.repeat(b"1\r\nx\r\n" * 1000)),
         itertools.chain([b"HTTP/1.1 200 OK\r\nA: "], itertools.repeat(b"x" * 1000)),
+        [b"HTTP/1.1 302 Found\r\nLocation: /login\r\nContent-Length: 0\r\n\r\n"],
         [b"HTTP/1.1 429 Later\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n"],
     ]
     lab.deploy("faults", OFTEN + http(f"http://127.0.0.1:{receiver.server_port}"))
@@ -218,7 +262,8 @@ def all_limits_together_fit_into_8_mib(lab: Lab) -> None:
     many = json.dumps([json.loads(reading(f"m{name}", PAST, f=1)) for name in range(600)])
     lines = "\n".join(f"line,id={number} f=1 5" for number in range(2900))
     run("mosquitto_pub", "-p", str(lab.ports["broker"]), "-q", "1", "-t", TOPIC, "-s", stdin=lines)
-    lab.publish([*wide, many, "x" * 500_000, *wide, reading("last", PAST, n=1)])
+    widest = reading("array", PAST, **{f"wave[{index}]": 1.5 for index in range(10_000)})
+    lab.publish([*wide, widest, many, "x" * 500_000, *wide, reading("last", PAST, n=1)])
 
     def has_arrived() -> bool:
         get(f"http://127.0.0.1:{lab.ports['exporter']}/metrics")
@@ -234,6 +279,8 @@ STEPS = [
     refused_readings_are_set_aside_and_can_be_tried_again,
     a_database_that_is_down_holds_up_no_other_and_loses_nothing_in_a_kill,
     nothing_is_acknowledged_before_it_has_arrived,
+    a_full_volume_leaves_readings_with_the_broker,
+    a_damaged_client_id_is_reported,
     faulty_responses_end_only_their_connection,
     tls_works_through_a_proxy_and_for_scrapes,
     a_backlog_behind_a_limit_of_20_does_not_wait_for_the_interval,
@@ -243,7 +290,8 @@ STEPS = [
 
 
 def main(sampan: str, *names: str) -> None:
-    isolate_if_possible()
+    # A step mounts a small volume.
+    isolate(ADD_INTERFACE)
     with Lab(sampan) as lab:
         lab.start()
         for step in [globals()[name] for name in names] or STEPS:

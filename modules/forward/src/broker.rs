@@ -10,11 +10,12 @@ use sampan_guest::mirrored;
 use sampan_guest::mqtt::{Acknowledge, Client, Delivery, Event, Message, Options, Qos, SettingNames};
 use sampan_guest::net::Pollable;
 use sampan_guest::problems::Problem;
-use sampan_telegraf::settings;
+use sampan_telegraf::settings::ClientId;
 
 use crate::binary::fingerprint;
 use crate::config::{self, Input};
 use crate::pace::Pace;
+use crate::rejected::SHOWN;
 
 const MAX_PACKET_BYTES: u32 = 512 << 10;
 /// The most messages that are recognized when the broker repeats them on a new connection.
@@ -26,6 +27,8 @@ const FAREWELL: Duration = Duration::from_secs(1);
 pub struct Broker {
     client: Client,
     names: SettingNames<'static>,
+    /// The problem of a damaged client ID, with which the former session is lost.
+    client_id_loss: Option<Problem>,
     unacknowledged: VecDeque<(u64, Delivery)>,
     /// The fingerprints of the last messages that the pipeline has taken, with their packet IDs.
     recent: VecDeque<u64>,
@@ -53,8 +56,11 @@ impl Broker {
         data: &Path,
         longest_patience: Duration,
     ) -> Result<Self, String> {
-        let id = config.client_id.clone().unwrap_or_else(|| settings::client_id(crate::IMAGE, data));
-        let mut options = Options::new(&config.address, id, data.join("outbox"));
+        let client_id = match &config.client_id {
+            Some(text) => ClientId { text: text.clone(), loss: None },
+            None => ClientId::load(crate::IMAGE, data),
+        };
+        let mut options = Options::new(&config.address, client_id.text, data.join("outbox"));
         options.tls.clone_from(&config.tls);
         options.login.clone_from(&config.login);
         options.keep_alive = config.keep_alive.unwrap_or(options.keep_alive);
@@ -78,6 +84,7 @@ impl Broker {
         Ok(Self {
             client,
             names,
+            client_id_loss: client_id.loss,
             unacknowledged: VecDeque::new(),
             recent: VecDeque::new(),
             maximum: config.max_undelivered.get().into(),
@@ -186,8 +193,13 @@ impl Broker {
         (!self.has_declined && !pace.may_hold_back(self.unacknowledged.len())).then_some(pace.released_at)
     }
 
-    pub fn problems(&self) -> Vec<Problem> {
-        self.client.problems(self.names)
+    /// `now` is the time since [`Broker::open`].
+    pub fn problems(&self, now: Duration) -> Vec<Problem> {
+        let mut problems = self.client.problems(self.names);
+        if now < SHOWN {
+            problems.extend(self.client_id_loss.clone());
+        }
+        problems
     }
 
     /// Sends the last acknowledgements, and ends the connection.

@@ -185,7 +185,7 @@ impl Forwarder {
     }
 
     fn problems(&mut self, now: Duration) -> Vec<Problem> {
-        let mut problems = self.broker.problems();
+        let mut problems = self.broker.problems(now);
         self.pipeline.add_problems(now, &mut problems);
         if let Some((message, _)) = self.loss.filter(|(_, time)| now < *time + SHOWN) {
             problems.push(Problem::new("MessagesDropped", Cause::Other, message));

@@ -57,33 +57,36 @@ impl Rejected {
         Self { path, capacity, unsynced: None, rejection: None, loss: None, logged_at: None }
     }
 
-    /// Appends a line, which is safe after [`Rejected::sync`]. If the file has no room, the subject is lost.
+    /// As [`Rejected::try_add`], but if the file has no room, the subject is lost.
     pub fn add(&mut self, subject: &Subject, reason: &str, now: Duration) {
-        let what = match subject {
-            Subject::Reading(reading, Some(output)) => {
-                format!("a reading {:.100} for {output}", reading.series.measurement)
+        if let Err(error) = self.try_add(subject, reason, now) {
+            if self.may_log(now) {
+                log::error!("dropped {}; it cannot be set aside: {error}", report(subject, reason));
             }
-            Subject::Reading(reading, None) => format!("a reading {:.100}", reading.series.measurement),
-            Subject::Message(topic, _) => format!("a message from {topic:.200}"),
-            Subject::Unusable(_) => "a line of retry.jsonl".into(),
-        };
-        let report = format!("{}: {reason}", what.escape_debug());
-        let result = self.append(&encode(subject, reason));
-        if self.logged_at.is_none_or(|time| now >= time + LOG_PAUSE) {
-            self.logged_at = Some(now);
-            match &result {
-                Ok(()) => log::warn!("set aside {report}"),
-                Err(error) => log::error!("dropped {report}; it cannot be set aside: {error}"),
-            }
+            self.loss = Some((error.to_string(), now));
         }
-        match result {
-            Ok(()) => {
-                // Each new reason would be a write to the API.
-                let first = self.rejection.take().filter(|(_, time)| now < *time + SHOWN);
-                self.rejection = Some((first.map_or(report, |(first, _)| first), now));
-            }
-            Err(error) => self.loss = Some((error.to_string(), now)),
+    }
+
+    /// Appends a line, which is safe after [`Rejected::sync`].
+    pub fn try_add(&mut self, subject: &Subject, reason: &str, now: Duration) -> io::Result<()> {
+        self.append(&encode(subject, reason))?;
+        let report = report(subject, reason);
+        if self.may_log(now) {
+            log::warn!("set aside {report}");
         }
+        // Each new reason would be a write to the API.
+        let first = self.rejection.take().filter(|(_, time)| now < *time + SHOWN);
+        self.rejection = Some((first.map_or(report, |(first, _)| first), now));
+        Ok(())
+    }
+
+    /// Whether the log takes a line now. If so, the next one must wait.
+    fn may_log(&mut self, now: Duration) -> bool {
+        if self.logged_at.is_some_and(|time| now < time + LOG_PAUSE) {
+            return false;
+        }
+        self.logged_at = Some(now);
+        true
     }
 
     fn append(&mut self, line: &str) -> io::Result<()> {
@@ -102,7 +105,7 @@ impl Rejected {
         })
     }
 
-    pub fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         fs::metadata(&self.path).is_ok_and(|file| file.len() >= self.capacity)
     }
 
@@ -134,6 +137,19 @@ impl Rejected {
             problems.push(Problem::new("MessagesDropped", Cause::Other, message));
         }
     }
+}
+
+/// Names a subject and why it is rejected, for the log and the problem.
+fn report(subject: &Subject, reason: &str) -> String {
+    let what = match subject {
+        Subject::Reading(reading, Some(output)) => {
+            format!("a reading {:.100} for {output}", reading.series.measurement)
+        }
+        Subject::Reading(reading, None) => format!("a reading {:.100}", reading.series.measurement),
+        Subject::Message(topic, _) => format!("a message from {topic:.200}"),
+        Subject::Unusable(_) => "a line of retry.jsonl".into(),
+    };
+    format!("{}: {reason}", what.escape_debug())
 }
 
 /// Opens the file at its end, and ends a line that a power failure has cut.

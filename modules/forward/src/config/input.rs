@@ -15,7 +15,7 @@ use crate::format::json::{Keys, Layout};
 use crate::http::Url;
 
 /// The readings of the images `sampan/modbus` and `sampan/opcua`.
-const TOPICS: &str = "modbus/+/+/readings,opcua/+/readings,opcua/+/+/readings";
+const TOPICS: &str = "modbus/+/+/readings,opcua/+/readings";
 const MAX_UNDELIVERED: NonZeroU16 = NonZeroU16::new(1000).expect("it is not zero");
 const INERT: &str = "max_reconnect_interval ping_timeout client_trace influx_parser_type json_strict \
                      tls_renegotiation_method tls_server_name tls_enable";

@@ -35,6 +35,8 @@ pub struct Output {
     pub format: Format,
     pub headers: Headers,
     pub is_gzipped: bool,
+    /// Whether `insecure_skip_verify` is set, which never turns the whole check off.
+    pub asks_to_skip_verify: bool,
 }
 
 pub enum Api {
@@ -128,8 +130,9 @@ fn read(
     };
     let headers = headers(&api, format, section)?;
     let filter = Filter::read(section, &Tags::new())?.into_owned();
+    let asks_to_skip_verify = section.flag("insecure_skip_verify")?;
     context.finish(section, INERT)?;
-    Ok(Output { kind, id, filter, batching, servers, api, format, headers, is_gzipped })
+    Ok(Output { kind, id, filter, batching, servers, api, format, headers, is_gzipped, asks_to_skip_verify })
 }
 
 fn default_id(kind: &str, servers: &[Server], api: &Api) -> String {
@@ -256,6 +259,9 @@ fn servers(kind: &str, section: &Section<'_>, context: &mut Context<'_>) -> Resu
     if section.flag("insecure_skip_verify")? {
         if tls.authorities.is_some() {
             verification = Verification::AnyName;
+            let message =
+                "only skips the check of the name: tls_ca must have signed the server's certificate";
+            context.warnings.push(section.about("insecure_skip_verify", message));
         } else {
             let message = "has no effect without tls_ca: the server's certificate is checked";
             context.warnings.push(section.about("insecure_skip_verify", message));

@@ -28,7 +28,8 @@ fn an_output_alone_gets_the_readings_of_the_pollers() {
     for (topic, is_taken) in [
         ("modbus/meter/1/readings", true),
         ("opcua/plc/readings", true),
-        ("opcua/plc/line/readings", true),
+        ("opcua/plc@10.0.0.5:4840/readings", true),
+        ("opcua/plc/set/readings", false),
         ("modbus/meter/1/status", false),
     ] {
         assert_eq!(input.takes(topic), is_taken, "{topic}");

@@ -18,6 +18,10 @@ const ITEM_BYTES: usize = 96;
 const MAX_PARSER_BYTES: usize = 1 << 20;
 /// The longest name of a field that is made of nested keys.
 const MAX_NAME_BYTES: usize = 256;
+/// The most bytes of all such names of an object.
+const MAX_NAMES_BYTES: usize = 512 << 10;
+/// The most tags of a reading that is split.
+const MAX_TAGS_OF_PARTS: usize = 256;
 const SECOND: i64 = 1_000_000_000;
 
 /// How objects become readings.
@@ -43,15 +47,28 @@ pub struct Keys {
 
 /// Parses a text, unless that would take too much memory.
 pub fn value(text: &str) -> Result<Json, String> {
-    let cost = |byte| match byte {
-        b'{' | b'[' => CONTAINER_BYTES,
-        b',' => ITEM_BYTES,
-        _ => 0,
-    };
-    if text.bytes().map(cost).sum::<usize>() > MAX_PARSER_BYTES {
+    if parser_bytes(text) > MAX_PARSER_BYTES {
         return Err("the message has too many values".into());
     }
     serde_json::from_slice(text.as_bytes()).map_err(|error| format!("invalid JSON: {error}"))
+}
+
+/// About the memory that parsing takes besides the strings. Brackets in those, as in the name `wave[0]`, take none.
+fn parser_bytes(text: &str) -> usize {
+    let mut total = 0;
+    let mut is_in_string = false;
+    let mut bytes = text.bytes();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            _ if is_in_string => {}
+            b'{' | b'[' => total += CONTAINER_BYTES,
+            b',' => total += ITEM_BYTES,
+            _ => {}
+        }
+    }
+    total
 }
 
 /// The readings of an object, of a list of objects, or of a batch `{"metrics": […]}`.
@@ -78,12 +95,29 @@ pub fn parse(text: &str, layout: &Layout, now: i64) -> Result<Vec<Parsed>, Strin
         if parsed.reading.fields.is_empty() {
             return Err("a reading has no field with a value".into());
         }
-        if parsed.reading.series.tags.len() + parsed.reading.fields.len() > MAX_VALUES {
-            return Err(TOO_MANY_VALUES.into());
-        }
-        all.push(parsed);
+        add_in_parts(parsed, &mut all)?;
     }
     Ok(all)
+}
+
+/// Adds a reading, as several if it has too many fields for one, as with a PLC's array. A database joins them again.
+fn add_in_parts(parsed: Parsed, all: &mut Vec<Parsed>) -> Result<(), String> {
+    let tag_count = parsed.reading.series.tags.len();
+    if tag_count + parsed.reading.fields.len() <= MAX_VALUES {
+        all.push(parsed);
+        return Ok(());
+    }
+    // Each part has a copy of the tags.
+    if tag_count > MAX_TAGS_OF_PARTS {
+        return Err(TOO_MANY_VALUES.into());
+    }
+    let Parsed { reading: Reading { series, fields, time }, has_timestamp } = parsed;
+    let mut rest = fields.into_iter();
+    while rest.len() > 0 {
+        let fields = rest.by_ref().take(MAX_VALUES - tag_count).collect();
+        all.push(Parsed { reading: Reading { series: series.clone(), fields, time }, has_timestamp });
+    }
+    Ok(())
 }
 
 fn structured(mut object: Map<String, Json>, now: i64) -> Result<Parsed, String> {
@@ -142,20 +176,25 @@ fn flat(mut object: Map<String, Json>, keys: &Keys, now: i64) -> Result<Parsed, 
 /// The values of an object. Keys and indices of nested ones are joined with `_`, and `null` is left out.
 fn leaves(object: Map<String, Json>) -> Result<Vec<(String, Value)>, String> {
     let mut leaves = Vec::with_capacity(object.len());
+    let mut room = MAX_NAMES_BYTES;
     for (name, json) in object {
-        add_leaves(name, json, &mut leaves)?;
+        add_leaves(name, json, &mut room, &mut leaves)?;
     }
     Ok(leaves)
 }
 
-fn add_leaves(name: String, json: Json, leaves: &mut Vec<(String, Value)>) -> Result<(), String> {
+/// `room` is how many bytes further names may have.
+fn add_leaves(
+    name: String,
+    json: Json,
+    room: &mut usize,
+    leaves: &mut Vec<(String, Value)>,
+) -> Result<(), String> {
     if name.len() > MAX_NAME_BYTES {
         return Err(format!("a name is longer than {MAX_NAME_BYTES} bytes"));
     }
     // Each leaf has a copy of the keys above it.
-    if leaves.len() > MAX_VALUES {
-        return Err(TOO_MANY_VALUES.into());
-    }
+    *room = room.checked_sub(name.len()).ok_or("the names of a reading have more than 512 KiB")?;
     match json {
         Json::Null => {}
         Json::Bool(value) => leaves.push((name, Value::Boolean(value))),
@@ -163,12 +202,12 @@ fn add_leaves(name: String, json: Json, leaves: &mut Vec<(String, Value)>) -> Re
         Json::String(text) => leaves.push((name, Value::String(text))),
         Json::Array(items) => {
             for (index, item) in items.into_iter().enumerate() {
-                add_leaves(format!("{name}_{index}"), item, leaves)?;
+                add_leaves(format!("{name}_{index}"), item, room, leaves)?;
             }
         }
         Json::Object(object) => {
             for (key, item) in object {
-                add_leaves(format!("{name}_{key}"), item, leaves)?;
+                add_leaves(format!("{name}_{key}"), item, room, leaves)?;
             }
         }
     }
@@ -326,7 +365,9 @@ mod tests {
 
     #[test]
     fn what_is_no_reading_is_refused() {
-        let many = format!("[{}{{}}]", "{},".repeat(10_000));
+        let many = format!(r#"["\"",{}{{}}]"#, "{},".repeat(10_000));
+        let long_names =
+            format!(r#"{{"name":"m","fields":{{"{}":[{}0]}}}}"#, "x".repeat(200), "0,".repeat(5000));
         for (text, error) in [
             ("{", "invalid JSON"),
             ("[1]", "must be a JSON object"),
@@ -335,6 +376,7 @@ mod tests {
             (r#"{"fields":{"a":null},"name":"m"}"#, "no field"),
             (&"[".repeat(1000), "recursion limit"),
             (&many, "too many values"),
+            (&long_names, "more than 512 KiB"),
         ] {
             assert!(lines(text, &Layout::Readings).unwrap_err().contains(error), "{error}");
         }

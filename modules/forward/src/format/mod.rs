@@ -7,7 +7,7 @@ pub mod prometheus;
 use crate::reading::Reading;
 
 /// The most tags and fields of a reading. Each step of the pipeline has a copy of them.
-const MAX_VALUES: usize = 4096;
+pub const MAX_VALUES: usize = 4096;
 const TOO_MANY_VALUES: &str = "a reading has more than 4,096 tags and fields";
 
 /// A reading of a message.

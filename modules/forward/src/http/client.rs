@@ -187,16 +187,27 @@ impl Transfer {
         self.sent < self.bytes.len()
     }
 
+    /// Refuses a success that comes before the request is sent, since the server cannot have what it confirms.
+    fn check(&self, response: Response) -> Result<Response, Failure> {
+        if self.has_more() && (200..300).contains(&response.status) {
+            return Err(unreachable("it confirms a request that it has not read"));
+        }
+        Ok(response)
+    }
+
     fn advance(&mut self, socket: &mut Socket) -> Result<Option<Response>, Failure> {
         // A server may respond before it has read everything, and close the connection. So it is read first.
         loop {
             let bytes = match socket.read() {
                 Ok(bytes) if bytes.is_empty() => break,
                 Ok(bytes) => bytes,
-                Err(ended) => return self.parser.closed().map(Some).ok_or_else(|| ended.into()),
+                Err(ended) => {
+                    let response = self.parser.closed().ok_or(ended)?;
+                    return self.check(response).map(Some);
+                }
             };
             if let Some(response) = self.parser.feed(&bytes).map_err(unreachable)? {
-                return Ok(Some(response));
+                return self.check(response).map(Some);
             }
         }
         match socket.write(self.bytes.get(self.sent..).unwrap_or_default()) {
@@ -268,4 +279,18 @@ fn encode(server: &Server, request: Request) -> Vec<u8> {
     }
     _ = write!(head, "Content-Length: {}\r\n\r\n", body.len());
     [head.as_bytes(), &body].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refusal_counts_before_the_request_is_sent() {
+        for (sent, status, counts) in [(1, 200, false), (1, 413, true), (2, 200, true)] {
+            let transfer = Transfer { bytes: vec![0; 2], sent, parser: Parser::default() };
+            let response = Response { status, ..Response::default() };
+            assert_eq!(transfer.check(response).is_ok(), counts, "{sent} {status}");
+        }
+    }
 }

@@ -5,7 +5,11 @@ mod backlog;
 mod progress;
 pub mod queues;
 mod request;
+#[cfg(test)]
+mod tests;
+mod verdict;
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,7 +18,8 @@ use sampan_guest::problems::{Cause, ConnectionWatch, Problem};
 
 use self::backlog::{Backlog, Entry};
 use self::progress::Progress;
-use self::request::{Batch, Unfit, Verdict};
+use self::request::{Batch, Unfit};
+use self::verdict::{Verdict, describe};
 use crate::config::{self, Api};
 use crate::http::{Client, Failure, Response, Server};
 use crate::reading::Reading;
@@ -22,8 +27,8 @@ use crate::rejected::{Rejected, Subject};
 
 /// The pause after the queue could not be written.
 const SPILL_PAUSE: Duration = Duration::from_secs(2);
-/// How much of a server's message is logged and kept.
-const MAX_REASON_CHARACTERS: usize = 300;
+/// A server that has refused this many readings in a row is taken to refuse all.
+const MAX_REFUSALS: usize = 100;
 
 pub struct Output {
     pub config: config::Output,
@@ -40,6 +45,10 @@ pub struct Output {
     creation: Creation,
     /// Whether the server has taken a reading since the start.
     has_stored: bool,
+    /// How many readings the server has refused since it last took one.
+    refusals: usize,
+    /// Why the refused reading for which the output waits cannot be set aside.
+    blockage: Option<String>,
     watch: ConnectionWatch,
     /// The last failure that was logged.
     logged: Option<String>,
@@ -72,6 +81,9 @@ impl Output {
         let mut watch =
             ConnectionWatch::new(peer, &format!("check that it runs, and check {address} and timeout"));
         watch.if_refused = format!("check {address}, {access} and tls_ca");
+        if config.asks_to_skip_verify {
+            watch.if_refused += ", which must have signed the certificate even with insecure_skip_verify";
+        }
         Self {
             backlog: Backlog::open(&queues.join(&config.id), capacity),
             client: Client::default(),
@@ -82,6 +94,8 @@ impl Output {
             flush_at: None,
             creation: Creation::NotNeeded,
             has_stored: false,
+            refusals: 0,
+            blockage: None,
             watch,
             logged: None,
             spill_error: None,
@@ -170,6 +184,14 @@ impl Output {
 
     pub fn add_problems(&self, now: Duration, problems: &mut Vec<Problem>) {
         problems.extend(self.watch.problem(now));
+        if let Some(error) = &self.blockage {
+            let message = format!(
+                "the output {} waits, because its server refuses readings and rejected.jsonl takes no more: {error}; \
+                 mend the cause that the log names, remove the file, or make room on the volume",
+                self.config.id
+            );
+            problems.push(Problem::new("StorageFull", Cause::Other, message));
+        }
         if let Some((error, _)) = &self.spill_error {
             let message = format!(
                 "the queue of the output {} takes no readings, so all outputs wait for it: {error}; \
@@ -201,7 +223,12 @@ impl Output {
                 self.client.start(server, request, now)?;
                 self.request = Some(Purpose::Write(batch));
             }
-            Err(Unfit(place, reason)) => self.set_aside(place, reason, now, rejected),
+            Err(Unfit(place, reason)) => {
+                if let Some(subject) = self.subject(place) {
+                    rejected.add(&subject, reason, now);
+                }
+                self.remove_rejected(place, rejected);
+            }
         }
         Ok(())
     }
@@ -222,7 +249,7 @@ impl Output {
                     log::info!(
                         "{} has asked for its database to be created: {}",
                         self.config.id,
-                        describe(&response)
+                        describe(&self.config, &response)
                     );
                 }
                 self.creation = Creation::Tried;
@@ -233,43 +260,48 @@ impl Output {
     fn handle_response(&mut self, batch: Batch, response: &Response, now: Duration, rejected: &mut Rejected) {
         let creation = std::mem::replace(&mut self.creation, Creation::NotNeeded);
         let status = format!("it responds with status {}", response.status);
-        match (request::verdict(&self.config.api, response), batch.places.as_slice()) {
-            (Verdict::Stored, places) => {
-                self.backlog.remove(places);
+        self.blockage = None;
+        match verdict::verdict(&self.config, response) {
+            Verdict::Stored => {
+                self.backlog.remove(&batch.places);
                 self.progress.stored();
                 self.has_stored = true;
+                self.refusals = 0;
                 self.watch.connected(now);
                 if self.logged.take().is_some() {
                     log::info!("{} takes readings again", self.config.id);
                 }
                 return;
             }
-            // A server that refuses everything has wrong settings, and those must not cost readings.
-            (Verdict::Refused, [_]) if rejected.is_full() && !self.has_stored => {
-                self.watch.refused(now, status)
-            }
-            (Verdict::Refused, places) => {
-                self.progress.refused(places.len());
-                self.watch.connected(now);
-                if let [place] = places {
-                    self.set_aside(*place, &describe(response), now, rejected);
-                }
-                return;
-            }
-            (Verdict::NoDatabase, _) if creation != Creation::Tried => {
+            Verdict::Refused => return self.handle_refusal(&batch, response, now, rejected),
+            Verdict::NoDatabase if creation != Creation::Tried => {
                 self.creation = Creation::Needed(batch.database);
                 return;
             }
-            (Verdict::NoDatabase, _) => {
-                self.watch.refused(now, "the database is missing, and was not created")
+            // One wrong tag must not hold up the readings of all other destinations.
+            Verdict::NoDatabase | Verdict::NoDestination if batch.is_routed_by_tag => {
+                return self.handle_refusal(&batch, response, now, rejected);
             }
-            (Verdict::Misconfigured, _) if response.status == 200 => {
-                self.watch.refused(now, "it responds with a page")
+            Verdict::NoDatabase => self.watch.refused(now, "the database is missing, and was not created"),
+            Verdict::NoDestination | Verdict::Misconfigured => self.watch.refused(now, status),
+            Verdict::Intercepted if response.status < 300 => {
+                self.watch.failed(now, "it responds with a page")
             }
-            (Verdict::Misconfigured, _) => self.watch.refused(now, status),
-            (Verdict::Unavailable, _) => self.watch.failed(now, status),
+            Verdict::Intercepted | Verdict::Unavailable => self.watch.failed(now, status),
         }
-        self.pause(describe(response), now, response.retry_after);
+        self.pause(describe(&self.config, response), now, response.retry_after);
+    }
+
+    /// Goes on with the search for the refused reading, or sets it aside.
+    fn handle_refusal(&mut self, batch: &Batch, response: &Response, now: Duration, rejected: &mut Rejected) {
+        self.watch.connected(now);
+        if let [place] = *batch.places
+            && let Err(error) = self.set_aside(place, response, now, rejected)
+        {
+            self.blockage = Some(error.to_string());
+            return self.pause(describe(&self.config, response), now, None);
+        }
+        self.progress.refused(batch.places.len());
     }
 
     fn fail(&mut self, failure: Failure, now: Duration) {
@@ -301,25 +333,42 @@ impl Output {
         self.server = (self.server + 1) % self.config.servers.len().max(1);
     }
 
-    fn set_aside(&mut self, place: usize, reason: &str, now: Duration, rejected: &mut Rejected) {
-        let entry = self.backlog.front().ok().and_then(|entries| entries.get(place));
-        match entry.and_then(|entry| Reading::decode(&entry.bytes)) {
-            Some(reading) => {
-                rejected.add(&Subject::Reading(reading, Some(self.config.id.clone())), reason, now)
+    /// Moves a refused reading to the file. If that has no room, the reading is dropped so that the others pass, unless
+    /// the server seems to refuse all: an outage or a wrong setting must not cost readings. It then stays in the backlog.
+    fn set_aside(
+        &mut self,
+        place: usize,
+        response: &Response,
+        now: Duration,
+        rejected: &mut Rejected,
+    ) -> io::Result<()> {
+        if let Some(subject) = self.subject(place) {
+            let reason = describe(&self.config, response);
+            let may_take_others = self.has_stored || verdict::is_about_readings(response);
+            if may_take_others && self.refusals < MAX_REFUSALS {
+                rejected.add(&subject, &reason, now);
+            } else {
+                rejected.try_add(&subject, &reason, now)?;
             }
-            None => self.backlog.has_lost = true,
         }
+        self.refusals = self.refusals.saturating_add(1);
+        self.remove_rejected(place, rejected);
+        Ok(())
+    }
+
+    /// The reading at a place of the backlog. A damaged one is noted as lost.
+    fn subject(&mut self, place: usize) -> Option<Subject> {
+        let entry = self.backlog.front().ok().and_then(|entries| entries.get(place));
+        let reading = entry.and_then(|entry| Reading::decode(&entry.bytes));
+        self.backlog.has_lost |= reading.is_none();
+        Some(Subject::Reading(reading?, Some(self.config.id.clone())))
+    }
+
+    fn remove_rejected(&mut self, place: usize, rejected: &mut Rejected) {
         // The queue forgets the reading at once, so the file must have it first.
         if self.backlog.has_stored() {
             rejected.sync();
         }
         self.backlog.remove(&[place]);
     }
-}
-
-/// The status and the beginning of the body, on one line.
-fn describe(response: &Response) -> String {
-    let body = String::from_utf8_lossy(&response.body);
-    let printable = body.trim().chars().map(|character| if character.is_control() { ' ' } else { character });
-    format!("status {} {}", response.status, String::from_iter(printable.take(MAX_REASON_CHARACTERS)))
 }

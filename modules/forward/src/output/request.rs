@@ -1,4 +1,4 @@
-//! The requests of an output, and what their responses mean. Pure.
+//! The requests of an output. Pure.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use super::backlog::Entry;
 use crate::binary::Writer;
 use crate::config::{Api, Choice, Format, Output};
 use crate::format::{json, line, prometheus};
-use crate::http::{Request, Response, Url, encode};
+use crate::http::{Request, Url, encode};
 use crate::reading::Reading;
 
 /// A body takes no further reading once it has this size, before compression.
@@ -16,22 +16,6 @@ const FULL_BYTES: usize = 256 << 10;
 const MAX_BYTES: usize = 640 << 10;
 /// The start of a gzip stream without a name or a time.
 const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
-/// What servers say about a reading that they refuse.
-const ABOUT_READINGS: [&str; 5] =
-    ["partial write", "unable to parse", "cannot parse", "type conflict", "out of order"];
-/// What they say with status 400 when no reading would pass.
-const ABOUT_SETTINGS: [&str; 10] = [
-    "unsupported path",
-    "to an https server",
-    "to https port",
-    "database is required",
-    "organization",
-    "orgid",
-    "bucket required",
-    "bucket name",
-    "gzip",
-    "snappy",
-];
 
 /// The readings of one request.
 pub struct Batch {
@@ -39,24 +23,13 @@ pub struct Batch {
     pub places: Vec<usize>,
     /// The database or the bucket.
     pub database: String,
+    /// Whether the readings' tags have chosen another destination than the configuration's.
+    pub is_routed_by_tag: bool,
 }
 
 /// The reading at a place cannot be expressed in the output's format.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Unfit(pub usize, pub &'static str);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    Stored,
-    /// The server will never take one of the readings, or their number.
-    Refused,
-    /// The output may create the database, and try again.
-    NoDatabase,
-    /// No reading passes until the user changes a setting, here or at the server.
-    Misconfigured,
-    /// The server may take the same request later.
-    Unavailable,
-}
 
 /// The request for the first reading, and for those among the first `limit` that go to the same database.
 pub fn write(
@@ -114,9 +87,11 @@ pub fn write(
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case("content-encoding"));
         headers.push(("Content-Encoding".into(), "gzip".into()));
     }
-    let (database, policy) = destination.unwrap_or_default();
+    let destination = destination.unwrap_or_default();
+    let is_routed_by_tag = destination != take_destination(&output.api, &mut Tags::new());
+    let (database, policy) = destination;
     let (method, target) = target(&output.api, url, &database, &policy);
-    Ok((Request { method, target, headers, body }, Batch { places, database }))
+    Ok((Request { method, target, headers, body }, Batch { places, database, is_routed_by_tag }))
 }
 
 /// A reading's database or bucket, and its retention policy.
@@ -169,26 +144,6 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     let deflated = miniz_oxide::deflate::compress_to_vec(bytes, 3);
     let checksum = crc32fast::hash(bytes).to_le_bytes();
     [&GZIP_HEADER[..], &deflated, &checksum, &(bytes.len() as u32).to_le_bytes()].concat()
-}
-
-pub fn verdict(api: &Api, response: &Response) -> Verdict {
-    let text = String::from_utf8_lossy(&response.body).to_ascii_lowercase();
-    let says = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
-    match (api, response.status) {
-        // A page of a web interface or of a captive portal confirms nothing.
-        (Api::Influx1 { .. } | Api::Influx2 { .. }, 200) if response.is_html => Verdict::Misconfigured,
-        (_, 200..300) => Verdict::Stored,
-        (Api::Http { final_statuses, .. }, status) if final_statuses.contains(&status) => Verdict::Refused,
-        (Api::Influx1 { creates_database: true, .. }, 404) if says(&["database not found"]) => {
-            Verdict::NoDatabase
-        }
-        (_, 400) if says(&ABOUT_SETTINGS) && !says(&ABOUT_READINGS) => Verdict::Misconfigured,
-        (_, 400 | 413 | 422) => Verdict::Refused,
-        (_, 408 | 409 | 423 | 425 | 429) => Verdict::Unavailable,
-        (_, 300..500) => Verdict::Misconfigured,
-        _ if says(&["retention policy not found"]) => Verdict::Misconfigured,
-        _ => Verdict::Unavailable,
-    }
 }
 
 #[cfg(test)]
@@ -251,34 +206,5 @@ mod tests {
     fn a_body_ends_at_its_size() {
         let long = format!("m s=\"{}\" 0", "x".repeat(100 << 10));
         assert_eq!(request("[[outputs.http]]\nurl = 'http://h'", &[long.as_str(); 5]).1, [0, 1, 2]);
-    }
-
-    #[test]
-    fn only_a_fault_of_the_readings_is_final() {
-        let influx = config("[[outputs.influxdb]]\nurls = ['http://db']").unwrap().outputs.remove(0).api;
-        let plain = Api::Http { method: "POST", final_statuses: vec![409] };
-        for (api, status, body, expected) in [
-            (&influx, 204, "", Verdict::Stored),
-            (&influx, 200, "<html>", Verdict::Misconfigured),
-            (&influx, 400, "partial write: field type conflict: input field \"gzip\"", Verdict::Refused),
-            (&influx, 400, "Client sent an HTTP request to an HTTPS server.", Verdict::Misconfigured),
-            (&influx, 404, "database not found: \"x\"", Verdict::NoDatabase),
-            (&influx, 404, "bucket \"x\" not found", Verdict::Misconfigured),
-            (&influx, 401, "", Verdict::Misconfigured),
-            (&influx, 403, "", Verdict::Misconfigured),
-            (&influx, 409, "", Verdict::Unavailable),
-            (&influx, 413, "", Verdict::Refused),
-            (&influx, 429, "", Verdict::Unavailable),
-            (&influx, 500, "partial write", Verdict::Unavailable),
-            (&influx, 500, "retention policy not found: x", Verdict::Misconfigured),
-            (&plain, 200, "<html>", Verdict::Stored),
-            (&plain, 302, "", Verdict::Misconfigured),
-            (&plain, 400, "unsupported path requested", Verdict::Misconfigured),
-            (&plain, 409, "", Verdict::Refused),
-        ] {
-            let response =
-                Response { status, body: body.into(), is_html: body == "<html>", ..Response::default() };
-            assert_eq!(verdict(api, &response), expected, "{status} {body}");
-        }
     }
 }

@@ -62,6 +62,28 @@ fn a_message_is_safe_once_every_output_that_wants_it_has_it() {
 }
 
 #[test]
+fn an_empty_message_is_skipped() {
+    let data = TempDir::new().unwrap();
+    let mut pipeline = open(&data, DATABASE);
+    let sequence = take(&mut pipeline, "");
+    assert_eq!(pipeline.first_unsafe(), sequence + 1);
+    assert!(reasons(&mut pipeline).is_empty());
+}
+
+#[test]
+fn the_largest_array_of_a_plc_arrives_with_its_quality() {
+    let data = TempDir::new().unwrap();
+    let mut pipeline = open(&data, DATABASE);
+    let items = String::from_iter((0..10_000).map(|index| format!(r#","wave[{index}]":1.5"#)));
+    let rest = r#""name":"plc","tags":{"id":"ns=2;s=Wave"},"timestamp":1"#;
+    take(&mut pipeline, &format!(r#"{{"fields":{{"Quality":"Good (0x0)"{items}}},{rest}}}"#));
+    let lines = deliver(&mut pipeline, 0);
+    assert!(lines[0].starts_with(r#"plc,id=ns\=2;s\=Wave Quality="Good (0x0)",wave[0]=1.5,"#));
+    assert!(lines.iter().all(|line| line.starts_with("plc,id=") && line.ends_with(" 1000000000")));
+    assert_eq!(lines.concat().matches("]=1.5").count(), 10_000);
+}
+
+#[test]
 fn a_window_is_saved_only_under_pressure_and_counts_a_repeated_message_once() {
     let data = TempDir::new().unwrap();
     let text = format!("{DATABASE}{SUMS}");

@@ -11,6 +11,7 @@ mod tests;
 mod track;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use sampan_telegraf::Now;
@@ -19,6 +20,7 @@ pub use self::statistics::Statistic;
 use self::track::{Track, Window};
 use crate::binary::{Reader, Writer};
 use crate::config::Aggregator;
+use crate::format::MAX_VALUES;
 use crate::reading::{Reading, encode_series, read_series};
 
 /// The version of a checkpoint's format.
@@ -49,6 +51,14 @@ pub struct Windows {
     reach: usize,
 }
 
+/// An aggregator of a checkpoint.
+struct Saved {
+    period: Duration,
+    filter_hash: u64,
+    statistics: Vec<Statistic>,
+    tracks: Tracks,
+}
+
 /// Why a reading is in no window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -63,6 +73,24 @@ pub enum Clock {
     CaughtUp,
     /// Readings after this time may still wait at the broker.
     Behind(i64),
+}
+
+impl Saved {
+    const ALL_CHANGED: u8 = 3;
+
+    /// How much an aggregator differs from this one, if it can go on with its windows. The filter weighs most, since it
+    /// decides which series they are of.
+    fn changes(&self, aggregator: &Aggregator) -> Option<u8> {
+        if self.period != aggregator.period {
+            return None;
+        }
+        Some(match (self.filter_hash == filter_hash(aggregator), self.statistics == aggregator.statistics) {
+            (true, true) => 0,
+            (true, false) => 1,
+            (false, true) => 2,
+            (false, false) => Self::ALL_CHANGED,
+        })
+    }
 }
 
 impl Refusal {
@@ -232,6 +260,7 @@ impl Windows {
         writer.count(self.aggregators.len());
         for (aggregator, tracks) in &self.aggregators {
             writer.signed(nanoseconds(aggregator.period));
+            writer.number(filter_hash(aggregator));
             writer.count(aggregator.statistics.len());
             for statistic in &aggregator.statistics {
                 writer.string(statistic.name());
@@ -256,28 +285,29 @@ impl Windows {
         let horizon = reader.signed()?;
         let mut saved = reader.list(|reader| {
             let period = Duration::from_nanos(reader.number()?);
+            let filter_hash = reader.number()?;
             let statistics = reader.list(|reader| Statistic::from_name(&reader.string()?))?;
             let mut tracks = Tracks::new();
             for _ in 0..reader.number()? {
                 tracks.insert(reader.bytes()?.to_vec(), Track::read(reader, now)?);
             }
-            Some((period, statistics, tracks))
+            Some(Saved { period, filter_hash, statistics, tracks })
         })?;
         self.reach = self.reach.max(fingerprints.len());
         self.fingerprints = fingerprints.into();
         self.horizon = horizon;
-        // Among aggregators of one period, those with unchanged statistics find their own windows first.
-        for must_match in [true, false] {
-            for (aggregator, own) in self.aggregators.iter_mut().filter(|(_, own)| own.is_empty()) {
-                let place = saved.iter().position(|(period, statistics, _)| {
-                    *period == aggregator.period && (!must_match || *statistics == aggregator.statistics)
-                });
+        // The aggregators that have changed least find their own windows first.
+        let mut waiting = Vec::from_iter(&mut self.aggregators);
+        for changes in 0..=Saved::ALL_CHANGED {
+            waiting.retain_mut(|(aggregator, tracks)| {
+                let place = saved.iter().position(|other| other.changes(aggregator) == Some(changes));
                 if let Some(place) = place {
-                    *own = saved.remove(place).2;
+                    *tracks = saved.remove(place).tracks;
                 }
-            }
+                place.is_none()
+            });
         }
-        for (period, statistics, mut tracks) in saved {
+        for Saved { period, statistics, mut tracks, .. } in saved {
             for (key, track) in &mut tracks {
                 for window in track.unsent() {
                     send(key, window, period, &statistics, emit);
@@ -291,6 +321,13 @@ impl Windows {
 
 pub fn nanoseconds(duration: Duration) -> i64 {
     duration.as_nanos().try_into().unwrap_or(i64::MAX)
+}
+
+/// It may differ in another version of the image. Aggregators then find their windows by their order.
+fn filter_hash(aggregator: &Aggregator) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    aggregator.filter.hash(&mut hasher);
+    hasher.finish()
 }
 
 fn growth(tracks: &Tracks, key: &[u8], index: i64, reading: &Reading) -> usize {
@@ -315,10 +352,11 @@ fn close_before(time: i64, key: &[u8], track: &mut Track, aggregator: &Aggregato
 /// Emits a window with the time of its end, as Telegraf does.
 fn send(key: &[u8], window: &mut Window, period: Duration, statistics: &[Statistic], emit: Emit<'_>) {
     window.is_sent = true;
-    let fields = window.results(statistics);
-    if let Some(series) = read_series(&mut Reader(key))
-        && !fields.is_empty()
-    {
-        emit(Reading { series, fields, time: end(window, period) });
+    let Some(series) = read_series(&mut Reader(key)) else { return };
+    let mut results = window.results(statistics).peekable();
+    // As one reading, the statistics of thousands of fields would fit neither the memory nor a request.
+    while results.peek().is_some() {
+        let fields = results.by_ref().take(MAX_VALUES).collect();
+        emit(Reading { series: series.clone(), fields, time: end(window, period) });
     }
 }

@@ -52,6 +52,14 @@ fn statistics_are_those_of_telegraf_in_any_order_of_arrival() {
 }
 
 #[test]
+fn the_statistics_of_a_wide_series_are_emitted_in_parts() {
+    let fields = Vec::from_iter((0..3000).map(|index| format!("f{index}=1")));
+    let lines = add(&mut sums(), &[&format!("m {} 1", fields.join(",")), "m f0=0 11"]);
+    let counts = Vec::from_iter(lines.iter().map(|line| line.matches('=').count()));
+    assert_eq!(counts, [MAX_VALUES, 6000 - MAX_VALUES]);
+}
+
+#[test]
 fn each_series_closes_its_own_windows_after_the_delay() {
     let mut windows = sums();
     assert!(add(&mut windows, &["m,t=a f=1 9", "m,t=a f=2 10", "m,t=b f=3 500"]).is_empty());
@@ -106,6 +114,16 @@ fn a_checkpoint_keeps_the_windows_and_what_they_have_counted() {
     let orphans = emitted(|emit| edited.restore(&checkpoint, Duration::ZERO, emit).unwrap());
     assert_eq!(orphans, ["m f_count=1,f_sum=1 40"]);
     assert_eq!(sums().restore(&checkpoint[..checkpoint.len() - 1], Duration::ZERO, &mut drop), None);
+}
+
+#[test]
+fn an_aggregator_keeps_its_windows_when_another_is_added_before_it() {
+    let keys = |name| format!("period = '10s'\nstats = ['sum']\nnamepass = ['{name}']\n");
+    let mut before = windows(&keys("m"));
+    add(&mut before, &["m f=1 1"]);
+    let mut after = windows(&format!("{}[[aggregators.basicstats]]\n{}", keys("other"), keys("m")));
+    assert!(emitted(|emit| after.restore(&before.checkpoint(), Duration::ZERO, emit).unwrap()).is_empty());
+    assert_eq!(add(&mut after, &["m f=2 2", "m f=0 11"]), ["m f_sum=3 10"]);
 }
 
 #[test]

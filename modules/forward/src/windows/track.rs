@@ -163,16 +163,13 @@ impl Window {
     }
 
     /// The fields of the reading that stands for the window.
-    pub fn results(&self, statistics: &[Statistic]) -> Vec<(String, Value)> {
-        let mut results = Vec::new();
-        for (name, summary) in &self.fields {
-            for statistic in statistics {
-                if let Some(value) = summary.get(*statistic) {
-                    results.push((format!("{name}_{}", statistic.name()), value));
-                }
-            }
-        }
-        results
+    pub fn results(&self, statistics: &[Statistic]) -> impl Iterator<Item = (String, Value)> {
+        self.fields.iter().flat_map(move |(name, summary)| {
+            statistics.iter().filter_map(move |statistic| {
+                let value = summary.get(*statistic)?;
+                Some((format!("{name}_{}", statistic.name()), value))
+            })
+        })
     }
 }
 

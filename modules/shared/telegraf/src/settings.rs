@@ -142,11 +142,6 @@ fn mqtt_options(client_id: &str, data: &Path) -> Result<Options, String> {
     options.ok_or_else(|| "SAMPAN_MQTT_BROKER is not set".into())
 }
 
-/// The text of a [`ClientId`], for a caller that reports no loss.
-pub fn client_id(image: Image, data: &Path) -> String {
-    ClientId::load(image, data).text
-}
-
 impl ClientId {
     /// A new ID is kept in the directory `data`.
     pub fn load(image: Image, data: &Path) -> Self {
