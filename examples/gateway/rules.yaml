@@ -47,9 +47,11 @@ data:
     import { problems, sqlite } from "sampan";
 
     const DAY = 86400;
+    const MAX_UNSAVED = 1000;
     // The readings of this minute, by their meter.
     const sums = new Map();
-    const unsaved = [];
+    let unsaved = [];
+    let hasSaved = false;
     let database;
 
     function open() {
@@ -87,21 +89,23 @@ data:
         unsaved.push([meter, minute % 1440, minute * 60, Math.round(total / count)]);
       }
       sums.clear();
-      if (minute % 5 === 0) save();
+      // The first minute is saved at once, so that a new chart does not stay empty.
+      if (unsaved.length > 0 && (minute % 5 === 0 || !hasSaved)) attempt(save);
+      // What could not be saved is tried again, as long as it leaves room in the heap.
+      unsaved = unsaved.slice(-MAX_UNSAVED);
     }
 
-    function save() {
-      const rows = unsaved.splice(0);
-      if (rows.length === 0) return;
-      attempt((database) => database.transaction(() => {
-        for (const row of rows) database.execute("INSERT OR REPLACE INTO power VALUES (?, ?, ?, ?)", row);
-      }));
+    function save(database) {
+      database.transaction(() => {
+        for (const row of unsaved) database.execute("INSERT OR REPLACE INTO power VALUES (?, ?, ?, ?)", row);
+      });
+      unsaved = [];
+      hasSaved = true;
     }
 
     // JSON with the pairs of timestamp and watts of each meter. As one string, they take little of the script's heap.
+    // Only saved minutes are shown, so a view writes nothing, and what it has shown outlives a restart.
     export function lastDay() {
-      // What the chart has shown must outlive a restart.
-      save();
       const now = Date.now() / 1000;
       const [{ json }] = open().execute(`
         SELECT json_group_object(meter, json(points)) AS json FROM (

@@ -88,18 +88,21 @@ impl Spool {
 
     /// The oldest message of a queue; `None` if all are damaged.
     pub fn first(&mut self, file: FileId) -> io::Result<Option<Message>> {
-        let path = self.path(file.0);
-        let Some(stored) = self.queues.iter_mut().find(|stored| stored.number == file.0) else {
-            return Ok(None);
-        };
-        first_intact(&mut stored.queue, &path, &mut self.has_damage)
+        let Some(queue) = self.find(file) else { return Ok(None) };
+        let before = queue.damaged();
+        let first = queue.first();
+        self.has_damage |= queue.damaged() > before;
+        first
     }
 
     /// Removes the oldest message of a queue, and the queue if that was its last.
     pub fn pop(&mut self, file: FileId) -> io::Result<()> {
         let Some(queue) = self.find(file) else { return Ok(()) };
+        let before = queue.damaged();
         queue.pop()?;
-        if queue.is_empty() {
+        let is_empty = queue.is_empty();
+        self.has_damage |= queue.damaged() > before;
+        if is_empty {
             self.remove(file.0);
         }
         Ok(())
@@ -127,21 +130,14 @@ impl Spool {
 /// Opens a queue, and finds a message that tells its topic.
 fn open_queue(path: &Path, max_bytes: u64, has_damage: &mut bool) -> io::Result<(Option<Message>, Queue)> {
     let mut queue = Queue::open(path, max_bytes)?;
-    let message = match first_intact(&mut queue, path, has_damage) {
+    let first = queue.first();
+    *has_damage |= queue.damaged() > 0;
+    let message = match first {
         Ok(first) => first,
         // The first message is tried again when it is handled.
         Err(error) => Some(queue.first_readable()?.ok_or(error)?),
     };
     Ok((message, queue))
-}
-
-/// [`Queue::first`], which only logs the damage that it skips. That it has skipped some shows in its stored position.
-fn first_intact(queue: &mut Queue, path: &Path, has_damage: &mut bool) -> io::Result<Option<Message>> {
-    let position = || fs::read(path.join("head")).ok();
-    let before = position();
-    let first = queue.first();
-    *has_damage |= position() != before;
-    first
 }
 
 #[cfg(test)]

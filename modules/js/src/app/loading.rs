@@ -34,10 +34,12 @@ impl App {
         let Some(candidate) = &self.versions.candidate else { return Blame::Files };
         let is_waiting = self.fetches.iter().any(|(version, ..)| *version == candidate.id);
         let has_timed_out = error.contains("SAMPAN_JS_TIMEOUT");
+        let obstacle = if is_waiting && has_timed_out { Some(Blame::Peer) } else { self.load_obstacle };
         // A mistyped name is the script's fault, also after a request has failed.
-        if (self.has_load_met_outage || (is_waiting && has_timed_out)) && !error.starts_with("ReferenceError")
+        if let Some(blame) = obstacle
+            && !error.starts_with("ReferenceError")
         {
-            return Blame::Peer;
+            return blame;
         }
         // A busy node can make a top level too slow, and the version before it takes a part of the heap.
         let has_met_limit =

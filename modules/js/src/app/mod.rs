@@ -21,7 +21,7 @@ use crate::exports::Exports;
 use crate::http::{ConnectionId, Fetch, FetchError, Request, Response, Server};
 use crate::node;
 use crate::settings::{FALLBACK_DIRECTORY, Settings};
-use crate::versions::Versions;
+use crate::versions::{Blame, Versions};
 
 /// The most calls for messages that one turn starts.
 const BATCH: usize = 64;
@@ -57,8 +57,8 @@ pub struct App {
     broker: Option<Broker>,
     server: Option<Server>,
     is_ready: bool,
-    /// Whether the candidate's last request has found its server away.
-    has_load_met_outage: bool,
+    /// What has failed for the last candidate through no fault of its own.
+    load_obstacle: Option<Blame>,
     /// The data directory, if it is on a volume.
     volume: Option<PathBuf>,
     /// Whether the node knows that the data directory is in use.
@@ -73,7 +73,7 @@ impl App {
         if let Err(why) = &zones.local {
             error!(target: "js", "{why}");
         }
-        let backup = volume.as_ref().map(|volume| volume.join("script"));
+        let backup = volume.as_ref().map(|volume| volume.join("last-valid"));
         Ok(Self {
             limits,
             port,
@@ -86,7 +86,7 @@ impl App {
             broker: broker.map(Broker::open).transpose()?,
             server: None,
             is_ready: false,
-            has_load_met_outage: false,
+            load_obstacle: None,
             volume,
             has_declared_data: false,
             reporter: Reporter::default(),
@@ -128,7 +128,7 @@ impl App {
         self.last_call += 1;
         if self.versions.check(CallId(self.last_call), now) {
             self.calls.insert(CallId(self.last_call), Call::Load);
-            self.has_load_met_outage = false;
+            self.load_obstacle = None;
         }
         self.start_schedules();
         self.start_messages(now);
@@ -223,8 +223,10 @@ impl App {
                         }
                     }
                     Action::Cancel(operation) => {
-                        // A top level aborts a request when it takes too long.
-                        self.has_load_met_outage |= Some(version.id) == candidate;
+                        if Some(version.id) == candidate {
+                            // A top level aborts a request when it takes too long.
+                            self.load_obstacle = Some(Blame::Peer);
+                        }
                         self.fetches.retain(|other| (other.0, other.1) != (version.id, operation))
                     }
                     Action::Uncaught(why) => error!(target: "js", "uncaught error: {why}"),
@@ -232,6 +234,9 @@ impl App {
             }
         }
         let stored = self.publish(&messages);
+        if stored.is_err() && operations.iter().any(|(version, _)| Some(*version) == candidate) {
+            self.load_obstacle = Some(Blame::Outbox);
+        }
         for (call, result) in finished {
             self.finish(call, result)?;
         }
@@ -259,8 +264,9 @@ impl App {
                     let values = |Response { status, headers, body }| {
                         vec![Plain::Number(status.into()), Plain::pairs(&headers), Plain::Bytes(body)]
                     };
-                    if self.versions.candidate.as_ref().is_some_and(|candidate| candidate.id == version) {
-                        self.has_load_met_outage = is_outage(&result);
+                    let candidate = self.versions.candidate.as_ref().map(|candidate| candidate.id);
+                    if candidate == Some(version) && is_outage(&result) {
+                        self.load_obstacle = Some(Blame::Peer);
                     }
                     let result = result.map_err(|(FetchError::Outage(why) | FetchError::Refused(why))| why);
                     self.complete(version, operation, result.map(values));
@@ -383,10 +389,13 @@ impl App {
         let mut events = self.server.as_ref().map(Server::events).unwrap_or_default();
         self.fetches.iter().for_each(|(.., fetch)| fetch.add_events(&mut events));
         let events: Vec<_> = events.iter().chain(stop).collect();
-        // Before the first version, the session's messages would find no handler.
-        match self.broker.as_mut().filter(|_| self.versions.has_loaded) {
-            Some(broker) => broker.wait(time, &events),
-            None => node::wait(time, &events),
+        // The session's messages are best left at the broker until the first version has loaded. But a top level that
+        // publishes may never load unless the outbox is emptied first.
+        match &mut self.broker {
+            Some(broker) if self.versions.has_loaded || broker.has_outbox_failed => {
+                broker.wait(time, &events)
+            }
+            _ => node::wait(time, &events),
         }
     }
 }

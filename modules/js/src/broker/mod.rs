@@ -110,6 +110,10 @@ pub struct Broker {
     birth: Option<Message>,
     /// Of the last birth message.
     birth_receipt: Option<Receipt>,
+    /// When the birth message is tried again, if the outbox has not taken it.
+    birth_retry: Option<Instant>,
+    /// Whether the outbox has ever refused messages.
+    pub has_outbox_failed: bool,
     health: Health,
 }
 
@@ -160,6 +164,8 @@ impl Broker {
             is_connected: false,
             birth: None,
             birth_receipt: None,
+            birth_retry: None,
+            has_outbox_failed: false,
             health,
         })
     }
@@ -207,6 +213,7 @@ impl Broker {
         let stored = self.client.publish_all(messages);
         if stored.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::InvalidInput) {
             self.health.record(Incident::OutboxFull, Instant::now());
+            self.has_outbox_failed = true;
         }
         self.receipt = Some(stored?);
         Ok(())
@@ -290,6 +297,9 @@ impl Broker {
     pub fn wait(&mut self, mut time: Duration, others: &[&Pollable]) {
         let now = Instant::now();
         self.health.trying(now);
+        if self.is_connected && self.birth_retry.is_some_and(|time| now >= time) {
+            self.publish_birth();
+        }
         // The inbox recognises only so many redeliveries, so finished messages are acknowledged first.
         if self.finished.is_empty() && self.inbox.wants_redelivery(Origin::Own, now) {
             self.client.reconnect();

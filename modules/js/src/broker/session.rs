@@ -2,6 +2,7 @@
 //! message.
 
 use std::path::Path;
+use std::time::Instant;
 use std::{io, mem};
 
 use log::{error, warn};
@@ -10,7 +11,7 @@ use sampan_guest::mqtt::wire::{Packet, topic};
 use sampan_guest::mqtt::{Acknowledge, Client, Message, Options, Qos, Version};
 use sampan_mqtt_delivery::inbox::Origin;
 
-use super::{Broker, Grant, WINDOW};
+use super::{Broker, DISK_PAUSE, Grant, WINDOW};
 use crate::exports::Presence;
 
 /// The most filters of earlier versions that are remembered.
@@ -76,6 +77,7 @@ impl Broker {
     }
 
     pub(super) fn publish_birth(&mut self) {
+        let is_retry = self.birth_retry.take().is_some();
         // Connections that end at once must not fill the outbox.
         let is_waiting = self.birth_receipt.is_some_and(|receipt| !self.client.is_settled(receipt));
         let Some(birth) = self.birth.clone() else { return };
@@ -84,7 +86,13 @@ impl Broker {
         }
         match self.publish(&[birth]) {
             Ok(()) => self.birth_receipt = self.receipt,
-            Err(error) => error!(target: "js", "failed to store the birth message in the outbox: {error}"),
+            Err(error) => {
+                if !is_retry {
+                    error!(target: "js", "failed to store the birth message in the outbox: {error}");
+                }
+                // After a long outage the outbox is full, and a retained will would stay for the whole connection.
+                self.birth_retry = Some(Instant::now() + DISK_PAUSE);
+            }
         }
     }
 

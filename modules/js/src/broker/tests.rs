@@ -9,6 +9,7 @@ use std::path::Path;
 use sampan_guest::mqtt::wire::{DUPLICATE, Packet, kind};
 
 use super::*;
+use crate::exports::Presence;
 
 const COUNT: u8 = 6;
 
@@ -105,6 +106,48 @@ fn a_script_with_http_is_ready_in_an_outage_but_not_after_a_refusal() {
         broker.handle(Event::Disconnected(io::ErrorKind::NotFound.into()));
         assert!(!broker.is_ready(true));
     }
+}
+
+/// Acknowledges published messages, until one has this topic.
+fn await_topic(listener: &TcpListener, topic: &str) {
+    let mut stream = listener.accept().unwrap().0;
+    let mut input = Vec::new();
+    let mut bytes = [0; 256];
+    loop {
+        let length = stream.read(&mut bytes).unwrap();
+        assert_ne!(length, 0);
+        input.extend(&bytes[..length]);
+        while let Some(packet) = Packet::take(&mut input, 1024).unwrap() {
+            let response = match packet.message(Version::V5) {
+                Some((message, _)) if message.topic == topic => return,
+                Some((_, id)) => Packet::new(kind::PUBACK, &id.to_be_bytes()),
+                None if packet.kind == kind::CONNECT => Packet::new(kind::CONNACK, &[0, 0, 0]),
+                None => continue,
+            };
+            stream.write_all(&response.encode()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_birth_message_that_finds_the_outbox_full_follows_when_it_has_room() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let data = tempfile::tempdir().unwrap();
+    let mut broker = open(&listener, data.path());
+    // The will makes a new client, which has this limit.
+    broker.settings.options.outbox_bytes = 4096;
+    let will = Some(Message::new("status", "offline"));
+    let birth = Some(Message::new("status", "online"));
+    broker.adopt(&[], Presence { will, birth }).unwrap();
+    while broker.publish(&[Message::new("a", "1")]).is_ok() {}
+    assert_eq!(broker.problems(Instant::now())[0].reason, "StorageFull");
+    let mock = std::thread::spawn(move || await_topic(&listener, "status"));
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !mock.is_finished() {
+        assert!(Instant::now() < deadline);
+        broker.wait(Duration::from_millis(10), &[]);
+    }
+    mock.join().unwrap();
 }
 
 #[test]

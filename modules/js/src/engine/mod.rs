@@ -230,7 +230,6 @@ impl Script {
             let values =
                 [Plain::Text(kind.to_owned()), Plain::Number(number as f64)].into_iter().chain(values);
             self.failure = self.context.with(|ctx| run(&ctx, &self.host, values.collect())).err();
-            self.host.databases.borrow_mut().roll_back_all();
             self.check_heap();
             let state = &mut *self.host.state.borrow_mut();
             state.actions.extend(state.rejections.drain(..).map(|(_, why)| Action::Uncaught(why)));
@@ -269,6 +268,8 @@ fn run(ctx: &Ctx<'_>, host: &Host, values: Vec<Plain>) -> Result<(), &'static st
     let mut thrown = enter.and_then(|enter| enter.call::<_, ()>((Rest(values),))).err().map(|_| ctx.catch());
     let (mut interruptions, mut is_drained) = (0, false);
     loop {
+        // The remaining jobs must not write into the transaction of code that was interrupted.
+        host.databases.borrow_mut().roll_back_all();
         let why = thrown.map(|error| host.describe(&error));
         let is_interrupted = host.is_interrupted.take();
         if let Some(why) = why.or_else(|| is_interrupted.then(|| host.limits.busy_error())) {

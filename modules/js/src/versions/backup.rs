@@ -1,8 +1,8 @@
 //! The copy of the last valid version on the volume, which outlasts the container.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use log::error;
 use sampan_guest::mirrored;
@@ -14,6 +14,8 @@ use crate::source::Source;
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How long damage stays a problem.
 const DAMAGE_MEMORY: Duration = Duration::from_hours(1);
+/// More than any version has, with the names of its files.
+const MAX_FILE_BYTES: u64 = 2 << 20;
 
 pub struct Backup {
     /// `None` without a volume.
@@ -25,7 +27,9 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub fn new(path: Option<PathBuf>) -> Self {
+    /// The copy has its own directory, because the script may be on the same volume, and all files beside it belong to it.
+    pub fn new(directory: Option<PathBuf>) -> Self {
+        let path = directory.map(|directory| directory.join("script"));
         Self { path, was_read: false, damaged_at: None, failure: None }
     }
 
@@ -36,7 +40,11 @@ impl Backup {
             return None;
         }
         let decode = |bytes| Source::decode(bytes).ok_or_else(|| io::Error::other("it is damaged"));
-        match mirrored::read(path).transpose()?.and_then(decode) {
+        let read = match (remove_oversized(path), mirrored::read(path)) {
+            (true, Ok(None)) => Err(io::Error::other("it is damaged")),
+            (_, read) => read.transpose()?,
+        };
+        match read.and_then(decode) {
             Ok(source) => Some(source),
             Err(why) => {
                 error!(target: "js", "failed to read the last valid version from {}: {why}", path.display());
@@ -48,7 +56,9 @@ impl Backup {
 
     pub fn write(&mut self, source: &Source, now: Instant) {
         let Some(path) = &self.path else { return };
-        let Err(why) = mirrored::write(path, source.as_bytes()) else {
+        remove_oversized(path);
+        let created = path.parent().map_or(Ok(()), fs::create_dir_all);
+        let Err(why) = created.and_then(|()| mirrored::write(path, source.as_bytes())) else {
             self.failure = None;
             return;
         };
@@ -78,4 +88,20 @@ impl Backup {
         }
         problems
     }
+}
+
+/// Removes the file and its mirror if they are too large to be intact, since reading them could end the container at each
+/// start. Returns whether there was such a file.
+fn remove_oversized(path: &Path) -> bool {
+    let mut was_found = false;
+    for file in [path.to_owned(), path.with_added_extension("copy")] {
+        if fs::metadata(&file).is_ok_and(|metadata| metadata.len() > MAX_FILE_BYTES) {
+            error!(target: "js", "{} is damaged, and is removed", file.display());
+            if let Err(why) = fs::remove_file(&file) {
+                error!(target: "js", "failed to remove {}: {why}", file.display());
+            }
+            was_found = true;
+        }
+    }
+    was_found
 }

@@ -68,7 +68,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// `backup` is the file for the last valid version, if there is a volume.
+    /// `backup` is the directory for the last valid version, if there is a volume.
     pub fn new(
         directory: PathBuf,
         file: String,
@@ -232,6 +232,13 @@ impl Versions {
     /// Drops the candidate.
     pub fn reject(&mut self, why: &str, blame: Blame, now: Instant) {
         let checksum = self.candidate.take().map(|version| version.script.source().checksum());
+        if why.contains("out of memory") && self.must_make_room() {
+            warn!(target: "js", "the edited {} finds no room beside the previous version, which therefore ends first", self.file);
+            self.retired = self.current.take();
+            self.stamp = None;
+            self.next_check = now;
+            return;
+        }
         let (slot, what) = match self.origin {
             Origin::Directory => (&mut self.refusal, self.file.as_str()),
             Origin::LastValid => (&mut self.restore_refusal, "the last valid version"),
@@ -244,6 +251,14 @@ impl Versions {
             // The last valid version takes over at once.
             self.next_check = now;
         }
+    }
+
+    /// Whether an edit that has run out of memory gets the whole heap, as it would after a restart. That costs the current
+    /// version its variables, so it happens once for each edit, and only if that version takes a good part of the heap.
+    fn must_make_room(&self) -> bool {
+        let is_first_attempt = self.refusal.as_ref().is_none_or(|refusal| refusal.is_outdated);
+        let used = self.current.as_ref().map_or(0, |version| version.script.heap_bytes());
+        is_first_attempt && used > self.limits.heap_bytes / 3
     }
 
     /// What is wrong with the versions, and what the current one has reported.

@@ -19,6 +19,8 @@ pub enum Blame {
     Surroundings,
     /// A server that its top level needs is away.
     Peer,
+    /// The outbox has not taken what its top level publishes.
+    Outbox,
 }
 
 pub struct Refusal {
@@ -49,13 +51,23 @@ impl Refusal {
     /// `what` begins the message.
     pub fn problem(&self, what: &str) -> Problem {
         let summary = &self.summary;
-        if self.blame == Blame::Peer {
-            let cure =
-                "it is tried again until the server responds; check the address that its top level fetches";
-            return Problem::new("PeerUnreachable", Cause::Peer, format!("{what}: {summary}; {cure}"));
-        }
-        let message =
-            format!("{what}: {summary}; correct the script's ConfigMap, or the setting that it needs");
-        Problem::new("InvalidConfiguration", Cause::Settings, message)
+        let (reason, cause, cure) = match self.blame {
+            Blame::Peer => (
+                "PeerUnreachable",
+                Cause::Peer,
+                "it is tried again until the server responds; check the address that its top level fetches",
+            ),
+            Blame::Outbox => (
+                "StorageFull",
+                Cause::Other,
+                "it is tried again until the outbox has room; check SAMPAN_MQTT_BROKER and the claim at /data",
+            ),
+            Blame::Files | Blame::Surroundings => (
+                "InvalidConfiguration",
+                Cause::Settings,
+                "correct the script's ConfigMap, or the setting that it needs",
+            ),
+        };
+        Problem::new(reason, cause, format!("{what}: {summary}; {cure}"))
     }
 }

@@ -20,7 +20,7 @@ impl Container {
         let limits =
             Limits { heap_bytes: 4 << 20, call_timeout: time, busy_timeout: time, has_broker: false };
         let now = Instant::now();
-        let backup = Some(root.join("data/script"));
+        let backup = Some(root.join("data/last-valid"));
         let versions = Versions::new(
             root.join("scripts"),
             "main.js".into(),
@@ -112,7 +112,8 @@ fn the_last_valid_version_goes_on_with_all_its_files_also_after_a_restart() {
 #[test]
 fn without_a_valid_version_the_problem_stays_until_the_next_edit() {
     let root = pod("(");
-    fs::write(root.path().join("data/script"), "damaged").unwrap();
+    fs::create_dir(root.path().join("data/last-valid")).unwrap();
+    fs::write(root.path().join("data/last-valid/script"), "damaged").unwrap();
     let mut container = Container::start(root.path());
     assert_eq!([container.run(0), container.run(2), container.run(30)], [1, 0, 1]);
     assert_eq!(container.running(), None);
@@ -142,13 +143,62 @@ fn an_edit_that_waits_for_a_peer_is_tried_again_with_the_same_message() {
 #[test]
 fn a_copy_that_cannot_be_written_is_a_problem_until_it_can() {
     let root = pod("1");
-    fs::remove_dir(root.path().join("data")).unwrap();
+    let directory = root.path().join("data/last-valid");
+    fs::write(&directory, "").unwrap();
     let mut container = Container::start(root.path());
     container.run(0);
     assert_eq!(container.running().unwrap(), "1");
     assert!(container.problems().starts_with("StorageFull Other"));
-    fs::create_dir(root.path().join("data")).unwrap();
+    fs::remove_file(&directory).unwrap();
     container.run(30);
     assert_eq!(container.problems(), "");
-    assert!(root.path().join("data/script").exists());
+    assert!(directory.join("script").exists());
+}
+
+#[test]
+fn a_copy_that_is_too_large_is_damage() {
+    let root = pod("1");
+    Container::start(root.path()).run(0);
+    edit(root.path(), "((");
+    let inflate = |name: &str| {
+        let path = root.path().join("data/last-valid").join(name);
+        fs::File::create(&path).unwrap().set_len(3 << 20).unwrap();
+        path
+    };
+    inflate("script.copy");
+    let mut container = Container::start(root.path());
+    container.run(0);
+    assert_eq!(container.running().unwrap(), "1");
+    let files = ["script", "script.copy"].map(inflate);
+    let mut container = Container::start(root.path());
+    container.run(0);
+    assert!(container.problems().contains("DataLost"));
+    assert!(!files.iter().any(|file| file.exists()));
+}
+
+#[test]
+fn the_copy_is_no_edit_of_a_script_on_the_same_volume() {
+    let root = pod("1");
+    fs::remove_dir(root.path().join("data")).unwrap();
+    std::os::unix::fs::symlink("scripts", root.path().join("data")).unwrap();
+    let mut container = Container::start(root.path());
+    assert_eq!([container.run(0), container.run(2)], [1, 0]);
+}
+
+#[test]
+fn an_edit_that_fits_only_alone_is_taken_up_and_one_that_never_fits_interrupts_once() {
+    let root = pod("globalThis.table = new Uint8Array(2.5e6);");
+    let mut container = Container::start(root.path());
+    container.run(0);
+    let fitting = "globalThis.table = new Uint8Array(2500000);";
+    edit(root.path(), fitting);
+    assert_eq!(container.run(2), 2);
+    assert_eq!(container.running().unwrap(), fitting);
+    assert_eq!(container.problems(), "");
+
+    container.blame = Blame::Surroundings;
+    edit(root.path(), "new Uint8Array(5e6);");
+    assert_eq!([container.run(2), container.run(30)], [3, 1]);
+    assert_eq!(container.running().unwrap(), fitting);
+    assert!(container.problems().contains("out of memory"));
 }

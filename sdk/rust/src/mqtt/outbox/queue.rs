@@ -10,7 +10,10 @@ use crate::mqtt::wire::{self, Packet};
 use crate::mqtt::{Message, Version, WhenFull};
 
 /// A queue of messages in a directory of its own. It holds no message in memory, and no file open between calls.
-pub struct Queue(Outbox);
+pub struct Queue {
+    outbox: Outbox,
+    damaged: u64,
+}
 
 fn decode(mut record: Vec<u8>) -> Option<Message> {
     let packet = Packet::take(&mut record, wire::MAX_PACKET_BYTES).ok()??;
@@ -23,7 +26,8 @@ impl Queue {
     /// # Errors
     /// The disk's errors.
     pub fn open(folder: &Path, capacity: u64) -> io::Result<Self> {
-        Ok(Self(Outbox { head_file: None, ..Outbox::open(folder, capacity)? }))
+        let outbox = Outbox { head_file: None, ..Outbox::open(folder, capacity)? };
+        Ok(Self { outbox, damaged: 0 })
     }
 
     /// Removes the directory of a queue that is not open.
@@ -45,8 +49,8 @@ impl Queue {
     pub fn push(&mut self, messages: &[&Message]) -> io::Result<()> {
         let encode = |message: &&Message| Ok(Packet::publish(Version::V5, message, 0)?.encode());
         let records = messages.iter().map(encode).collect::<io::Result<Vec<_>>>()?;
-        let pushed = self.0.push(&records, WhenFull::Refuse);
-        self.0.head_file = None;
+        let pushed = self.outbox.push(&records, WhenFull::Refuse);
+        self.outbox.head_file = None;
         pushed
     }
 
@@ -56,11 +60,11 @@ impl Queue {
     /// The disk's errors. A record that fails three calls over 30 seconds counts as damaged.
     pub fn first(&mut self) -> io::Result<Option<Message>> {
         while !self.is_empty() {
-            let (record, next) = self.0.read(self.0.head)?;
+            let (record, next) = self.outbox.read(self.outbox.head)?;
             if let Some(message) = record.and_then(decode) {
                 return Ok(Some(message));
             }
-            log::error!("skipped {}", self.0.describe_damage(self.0.head, next));
+            self.record_damage(next);
             self.remove_before(next);
         }
         Ok(None)
@@ -71,9 +75,9 @@ impl Queue {
     /// # Errors
     /// The disk's errors, except those of the medium.
     pub fn first_readable(&self) -> io::Result<Option<Message>> {
-        let mut position = self.0.head;
-        while position < self.0.end {
-            let (record, next) = self.0.read_entry(position, BadPage::Skip)?;
+        let mut position = self.outbox.head;
+        while position < self.outbox.end {
+            let (record, next) = self.outbox.read_entry(position, BadPage::Skip)?;
             if let Some(message) = record.and_then(decode) {
                 return Ok(Some(message));
             }
@@ -88,9 +92,9 @@ impl Queue {
     /// The disk's errors.
     pub fn pop(&mut self) -> io::Result<()> {
         if !self.is_empty() {
-            let (record, next) = self.0.read(self.0.head)?;
+            let (record, next) = self.outbox.read(self.outbox.head)?;
             if record.is_none() {
-                log::error!("skipped {}", self.0.describe_damage(self.0.head, next));
+                self.record_damage(next);
             }
             self.remove_before(next);
         }
@@ -99,16 +103,26 @@ impl Queue {
 
     /// Whether no record is left.
     pub fn is_empty(&self) -> bool {
-        self.0.head >= self.0.end
+        self.outbox.head >= self.outbox.end
     }
 
     /// The bytes of the records on the disk, with the removed ones whose space is not free yet.
     pub fn disk_bytes(&self) -> u64 {
-        self.0.segments.first().map_or(0, |first| self.0.end - first)
+        self.outbox.segments.first().map_or(0, |first| self.outbox.end - first)
+    }
+
+    /// How many damaged parts were skipped since the queue was opened. Each held at least one message.
+    pub fn damaged(&self) -> u64 {
+        self.damaged
+    }
+
+    fn record_damage(&mut self, until: u64) {
+        log::error!("skipped {}", self.outbox.describe_damage(self.outbox.head, until));
+        self.damaged += 1;
     }
 
     fn remove_before(&mut self, position: u64) {
-        self.0.remove_before(position);
-        self.0.head_file = None;
+        self.outbox.remove_before(position);
+        self.outbox.head_file = None;
     }
 }
