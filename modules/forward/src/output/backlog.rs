@@ -2,8 +2,8 @@
 //! once they must be acknowledged before they can be delivered. Those on the disk are the older ones.
 
 use std::collections::VecDeque;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use sampan_guest::mqtt::{Message, Queue};
 
@@ -34,6 +34,8 @@ pub struct Backlog {
     capacity: u64,
     /// Whether a damaged part of the queue was skipped, until the caller resets it.
     pub has_lost: bool,
+    /// The damaged parts of the queue that `has_lost` has told of.
+    damaged: u64,
 }
 
 impl Backlog {
@@ -49,6 +51,7 @@ impl Backlog {
             directory: directory.to_owned(),
             capacity,
             has_lost: false,
+            damaged: 0,
         }
     }
 
@@ -80,11 +83,9 @@ impl Backlog {
             && self.loaded.is_empty()
             && !queue.is_empty()
         {
-            // The queue only logs the damage that it skips. Nothing else moves its head during a read.
-            let head = || fs::read(self.directory.join("head")).ok();
-            let before = head();
             let record = queue.first();
-            self.has_lost |= head() != before;
+            self.has_lost |= queue.damaged() > self.damaged;
+            self.damaged = queue.damaged();
             let Some(record) = record? else { break };
             let mut reader = Reader(&record.payload);
             while let Some(bytes) = reader.bytes() {
@@ -147,6 +148,8 @@ impl Backlog {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn push(backlog: &mut Backlog, sequence: u64, text: &str) {

@@ -163,7 +163,13 @@ impl ClientId {
         });
         let text = stored.unwrap_or_else(|| format!("{prefix}{:08x}", RandomState::new().hash_one(0) as u32));
         if let Err(error) = mirrored::write(&path, text.as_bytes()) {
-            log::warn!("failed to save the client ID in {}: {error}", path.display());
+            // Without it, the next start abandons the session and the retained messages of this one.
+            let message = format!(
+                "failed to save the client ID in {}: {error}; make room on the volume, or set SAMPAN_MQTT_CLIENT_ID",
+                path.display()
+            );
+            log::warn!("{message}");
+            loss.get_or_insert(Problem::new("StorageFull", Cause::Other, message));
         }
         Self { text, loss }
     }
