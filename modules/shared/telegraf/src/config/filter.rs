@@ -9,6 +9,7 @@ type Patterns<'a> = Vec<Cow<'a, str>>;
 /// Patterns by the key of the tag whose value they match.
 type ByTag<'a> = Vec<(Cow<'a, str>, Patterns<'a>)>;
 
+#[derive(PartialEq)]
 pub struct Filter<'a> {
     names: Rule<'a>,
     fields: Rule<'a>,
@@ -23,6 +24,7 @@ pub struct Filter<'a> {
 }
 
 /// Patterns of which one must match, if there are any, and patterns of which none may.
+#[derive(PartialEq)]
 struct Rule<'a>(Patterns<'a>, Patterns<'a>);
 
 impl<'a> Filter<'a> {

@@ -1,0 +1,54 @@
+//! Finds the variables whose browse paths match the map's patterns, once in each session.
+
+use super::{Subject, Work};
+use crate::map::{Discovery, Monitoring, Node};
+use crate::ua::{Result, Session, Walk};
+
+const MAX_DISCOVERED: usize = 5000;
+
+impl Work<'_> {
+    pub(super) async fn discover(&mut self, session: &mut Session, discovery: &Discovery) -> Result<()> {
+        let error = match discovery.root.resolve(session.namespaces()) {
+            Ok(root) => self.walk(session, Walk::new(root, discovery.scope.clone()), discovery).await?,
+            Err(error) => Some(error),
+        };
+        log::info!("{}: browsing has found {} variables", self.input.topic, self.discovered.len());
+        self.set_error(Subject::Discovery, error);
+        Ok(())
+    }
+
+    /// Returns why variables may be missing.
+    async fn walk(&mut self, session: &mut Session, mut walk: Walk, discovery: &Discovery) -> Result<Option<String>> {
+        while let Some(nodes) = walk.next(session).await? {
+            for found in nodes {
+                // As in Telegraf, the members and properties of variables are not visited.
+                if !found.is_variable {
+                    walk.descend(&found);
+                    continue;
+                }
+                if found.name.is_empty() || Node::RESERVED_NAMES.contains(&found.name.as_str()) {
+                    continue;
+                }
+                for (_, series) in discovery.patterns.iter().filter(|(pattern, _)| fast_glob::glob_match(pattern, &found.path)) {
+                    if self.discovered.len() == MAX_DISCOVERED {
+                        return Ok(Some("more than 5,000 variables match; narrow the patterns".into()));
+                    }
+                    self.discovered.push(Node {
+                        name: found.name.clone(),
+                        address: found.id.clone().into(),
+                        series: series.clone(),
+                        monitoring: Monitoring::default(),
+                        range: None,
+                    });
+                }
+            }
+        }
+        Ok(if walk.is_cut {
+            Some("the server has more nodes than max_nodes; set root or depth".into())
+        } else if self.discovered.is_empty() {
+            walk.failure.or(Some("no variable matches a pattern".into()))
+        } else {
+            walk.failure
+        })
+    }
+}

@@ -1,0 +1,110 @@
+//! OPC UA's times, which count 100 ns since the year 1601, and the layouts in which Telegraf writes them. Pure.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use opcua_types::DateTime;
+
+const TICKS_BEFORE_1970: i64 = 11_644_473_600 * 10_000_000;
+/// The parts of Go's layouts, each before its own beginnings, as chrono names them. All times are in UTC.
+const PARTS: [(&str, &str); 26] = [
+    ("January", "%B"),
+    ("Jan", "%b"),
+    ("Monday", "%A"),
+    ("Mon", "%a"),
+    ("MST", "UTC"),
+    ("2006", "%Y"),
+    ("002", "%j"),
+    ("01", "%m"),
+    ("02", "%d"),
+    ("03", "%I"),
+    ("04", "%M"),
+    ("05", "%S"),
+    ("06", "%y"),
+    ("15", "%H"),
+    ("_2006", "_%Y"),
+    ("_2", "%e"),
+    ("1", "%-m"),
+    ("2", "%-d"),
+    ("3", "%-I"),
+    ("4", "%-M"),
+    ("5", "%-S"),
+    ("PM", "%p"),
+    ("pm", "%P"),
+    ("-07:00", "+00:00"),
+    ("-0700", "+0000"),
+    ("-07", "+00"),
+];
+const ZONES: [(&str, &str); 3] = [("Z07:00", "Z"), ("Z0700", "Z"), ("Z07", "Z")];
+
+/// The time since 1970. Servers send the smallest or the largest time when they have none.
+pub fn unix(ticks: i64) -> Option<Duration> {
+    if ticks >= DateTime::endtimes_ticks() {
+        return None;
+    }
+    let ticks = u64::try_from(ticks.checked_sub(TICKS_BEFORE_1970)?).ok()?;
+    Some(Duration::new(ticks / 10_000_000, (ticks % 10_000_000) as u32 * 100))
+}
+
+/// Writes a time by a layout of Go, such as `2006-01-02 15:04:05.000`.
+pub fn format(ticks: i64, mut layout: &str) -> String {
+    let time = DateTime::from(ticks.clamp(0, DateTime::endtimes_ticks())).as_chrono();
+    let mut text = String::new();
+    while !layout.is_empty() {
+        let part = PARTS.iter().chain(&ZONES).find_map(|(part, format)| Some((layout.strip_prefix(part)?, format)));
+        if let Some((rest, format)) = part {
+            _ = write!(text, "{}", time.format(format));
+            layout = rest;
+        } else if let Some((rest, digits)) = fraction(layout, time.timestamp_subsec_nanos()) {
+            text.push_str(&digits);
+            layout = rest;
+        } else {
+            let mut characters = layout.chars();
+            text.extend(characters.next());
+            layout = characters.as_str();
+        }
+    }
+    text
+}
+
+/// If the layout begins with a fraction such as `.000` or `.999`: the rest of it, and that fraction of the second.
+fn fraction(layout: &str, nanoseconds: u32) -> Option<(&str, String)> {
+    let separator = layout.chars().next().filter(|first| ".,".contains(*first))?;
+    let pattern = layout.strip_prefix(separator)?;
+    let digit = pattern.chars().next().filter(|digit| "09".contains(*digit))?;
+    let rest = pattern.trim_start_matches(digit);
+    if rest.starts_with(|next: char| next.is_ascii_digit()) {
+        return None;
+    }
+    let mut text = format!("{separator}{nanoseconds:09}");
+    text.truncate(1 + pattern.len() - rest.len());
+    if digit == '9' {
+        text.truncate(text.trim_end_matches('0').trim_end_matches(separator).len());
+    }
+    Some((rest, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_written_by_gos_layouts() {
+        let ticks = DateTime::ymd_hms_nano(2026, 3, 7, 14, 5, 9, 120_000_000).ticks();
+        for (layout, expected) in [
+            ("2006-01-02T15:04:05.999999999Z07:00", "2026-03-07T14:05:09.12Z"),
+            ("02.01.2006 15:04:05,000 -0700", "07.03.2026 14:05:09,120 +0000"),
+            ("Mon Jan _2 3:04PM MST 100%", "Sat Mar  7 2:05PM UTC 300%"),
+        ] {
+            assert_eq!(format(ticks, layout), expected);
+        }
+        assert_eq!(format(i64::MIN, "2006 05.999"), "1601 00");
+        assert_eq!(format(i64::MAX, "2006"), "9999");
+    }
+
+    #[test]
+    fn the_extremes_are_no_times() {
+        assert_eq!([0, i64::MIN, i64::MAX].map(unix), [None; 3]);
+        assert_eq!(unix(TICKS_BEFORE_1970 + 15_000_000), Some(Duration::from_millis(1500)));
+    }
+}

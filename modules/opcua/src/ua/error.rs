@@ -1,0 +1,76 @@
+//! Why a call has failed, by what the caller can do about it.
+
+use std::fmt;
+
+use opcua_types::StatusCode;
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Error {
+    /// The connection cannot be used any more.
+    Broken(String),
+    /// The server has ended the connection with this status and reason.
+    Ended(StatusCode, String),
+    /// A response exceeds the size that the server was told. The connection cannot be used any more.
+    Oversized,
+    /// No response came in time. A late one is discarded.
+    Timeout,
+    /// The server has rejected one request.
+    Service(StatusCode),
+    /// The settings do not fit the server. The message ends with the cure.
+    Refused(String),
+    /// The server's certificate is not the pinned one. The message ends with the cure.
+    CertificateChanged(String),
+}
+
+impl Error {
+    pub(super) fn malformed(what: impl fmt::Display) -> Self {
+        Self::Broken(format!("the response is malformed: {what}"))
+    }
+
+    /// Whether further requests may be sent on the connection.
+    pub fn leaves_connection(&self) -> bool {
+        matches!(self, Self::Timeout | Self::Service(_))
+    }
+
+    /// Whether a request for fewer nodes may succeed.
+    pub(super) fn is_about_size(&self) -> bool {
+        const STATUSES: [StatusCode; 5] = [
+            StatusCode::BadTooManyOperations,
+            StatusCode::BadRequestTooLarge,
+            StatusCode::BadResponseTooLarge,
+            StatusCode::BadEncodingLimitsExceeded,
+            StatusCode::BadTcpMessageTooLarge,
+        ];
+        match self {
+            Self::Service(status) | Self::Ended(status, _) => STATUSES.contains(status),
+            other => *other == Self::Oversized,
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Broken(message) | Self::Refused(message) | Self::CertificateChanged(message) => {
+                formatter.write_str(message)
+            }
+            Self::Ended(status, reason) => {
+                write!(formatter, "the server has ended the connection with {}", status_name(*status))?;
+                if reason.is_empty() { Ok(()) } else { write!(formatter, " ({reason:?})") }
+            }
+            Self::Oversized => formatter.write_str("the response is too large"),
+            Self::Timeout => formatter.write_str("the server has not responded in time"),
+            Self::Service(status) => write!(formatter, "the server responds with {}", status_name(*status)),
+        }
+    }
+}
+
+/// The name of a status in the standard, or else its number.
+pub fn status_name(status: StatusCode) -> String {
+    match opcua_types::SubStatusCode::from_value(status.bits() & 0xffff_0000) {
+        Some(known) => known.name().to_owned(),
+        None => format!("0x{:X}", status.bits()),
+    }
+}

@@ -1,0 +1,260 @@
+//! A subscription: its monitored items, the requests that fetch its notifications, and the watchdog against its silence.
+
+use std::time::{Duration, Instant};
+
+use opcua_types::{
+    AttributeId, CreateMonitoredItemsRequest, CreateSubscriptionRequest, MonitoredItemCreateRequest, MonitoringMode,
+    MonitoringParameters, ObjectId, PublishRequest, ReadValueId, RequestHeader, StatusCode,
+    SubscriptionAcknowledgement, TimestampsToReturn, VariableId,
+};
+
+use super::connection::Ticket;
+use super::reader::Reader;
+use super::session::results;
+use super::{Error, Result, Sample, Session, Value, status_name};
+
+const MAX_NOTIFICATIONS: u32 = 1000;
+/// The standard asks for at least three keep-alives in a subscription's lifetime.
+const KEEP_ALIVES_IN_LIFETIME: u32 = 20;
+/// The handle of the item that follows the server's clock.
+const CLOCK: u32 = u32::MAX;
+/// So many changes of the clock show that the server reports it. The first notification is only its initial value.
+const CLOCK_CHANGES: u8 = 3;
+/// The longest period that is taken from a server, so that sums of durations cannot overflow.
+const MAX_PERIOD: Duration = Duration::from_hours(24 * 366);
+
+pub struct Subscription {
+    id: u32,
+    /// The longest time between two responses, by what the server has agreed to.
+    period: Duration,
+    ticket: Option<Ticket>,
+    unacknowledged: Option<u32>,
+    /// Since when a response is awaited.
+    waiting_since: Option<Instant>,
+    last_response: Instant,
+    clock: Clock,
+}
+
+/// Some servers go on with keep-alives when their sampling has stopped. Their clock then stops changing too.
+struct Clock {
+    changes: u8,
+    last_change: Instant,
+    /// The longest pause between two changes so far.
+    longest_pause: Duration,
+}
+
+/// What a monitored item reports, with its handle.
+#[derive(Debug, PartialEq)]
+pub enum Notification {
+    Change(u32, Sample),
+    Event(u32, Vec<Value>),
+}
+
+impl Subscription {
+    pub async fn create(session: &mut Session, interval: Duration) -> Result<Self> {
+        let count = (session.keep_alive.div_duration_f64(interval) as u32).max(1);
+        let request = CreateSubscriptionRequest {
+            request_header: session.connection.header(),
+            requested_publishing_interval: milliseconds(interval),
+            requested_lifetime_count: count.saturating_mul(KEEP_ALIVES_IN_LIFETIME),
+            requested_max_keep_alive_count: count,
+            max_notifications_per_publish: MAX_NOTIFICATIONS,
+            publishing_enabled: true,
+            priority: 0,
+        };
+        let ticket = session.connection.send(&request)?;
+        let body = session.connection.response(ticket).await?;
+        let mut reader = Reader::new(&body);
+        let id = reader.get()?;
+        let interval: f64 = reader.get()?;
+        let _lifetime: u32 = reader.get()?;
+        // Some servers count the intervals without notifications, and send the keep-alive after further ones.
+        let intervals = f64::from(reader.get::<u32>()?) + 2.0;
+        let period = Duration::try_from_secs_f64(interval * intervals / 1000.0)
+            .map_err(|_| Error::malformed("the publishing interval is no duration"))?;
+        let now = Instant::now();
+        let clock = Clock { changes: 0, last_change: now, longest_pause: Duration::ZERO };
+        Ok(Self { id, period: period.min(MAX_PERIOD), ticket: None, unacknowledged: None, waiting_since: None, last_response: now, clock })
+    }
+
+    /// Creates monitored items, at most `batch_size` with one request, and returns the status of each.
+    pub async fn monitor(
+        &mut self,
+        session: &mut Session,
+        items: &[MonitoredItemCreateRequest],
+        batch_size: usize,
+    ) -> Result<Vec<StatusCode>> {
+        session.batches.monitor.limit(batch_size);
+        let mut statuses = Vec::new();
+        while let Some(rest @ [_, ..]) = items.get(statuses.len()..) {
+            let batch = rest.get(..session.batches.monitor.size()).unwrap_or(rest);
+            match self.monitor_batch(session, batch).await {
+                Ok(more) => statuses.extend(more),
+                Err(error) if session.batches.monitor.shrinks_after(&error, batch.len()) => {}
+                Err(Error::Service(status @ StatusCode::BadTooManyMonitoredItems)) => {
+                    statuses.resize(statuses.len() + batch.len(), status);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(statuses)
+    }
+
+    async fn monitor_batch(&self, session: &mut Session, items: &[MonitoredItemCreateRequest]) -> Result<Vec<StatusCode>> {
+        let request = CreateMonitoredItemsRequest {
+            request_header: session.connection.header(),
+            subscription_id: self.id,
+            timestamps_to_return: TimestampsToReturn::Both,
+            items_to_create: Some(items.to_vec()),
+        };
+        let ticket = session.connection.send(&request)?;
+        results(&session.connection.response(ticket).await?, items.len(), |reader| {
+            let status = reader.get()?;
+            let _id: u32 = reader.get()?;
+            let _sampling_interval: f64 = reader.get()?;
+            let _queue_size: u32 = reader.get()?;
+            let _filter_result = reader.extension_object()?;
+            Ok(status)
+        })
+    }
+
+    /// Adds the item for the server's clock. If the server refuses it, only its keep-alives are watched.
+    pub async fn watch_clock(&mut self, session: &mut Session) -> Result<()> {
+        let item = MonitoredItemCreateRequest {
+            item_to_monitor: ReadValueId::new(VariableId::Server_ServerStatus_CurrentTime.into(), AttributeId::Value),
+            monitoring_mode: MonitoringMode::Reporting,
+            requested_parameters: MonitoringParameters {
+                client_handle: CLOCK,
+                sampling_interval: milliseconds(session.keep_alive),
+                queue_size: 1,
+                discard_oldest: true,
+                ..MonitoringParameters::default()
+            },
+        };
+        match self.monitor_batch(session, &[item]).await {
+            Ok(_) | Err(Error::Service(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits for one turn of the loop, at most until the deadline, and returns the notifications that have arrived.
+    pub async fn next(&mut self, session: &mut Session, deadline: Instant) -> Result<Vec<Notification>> {
+        let ticket = match self.ticket {
+            Some(ticket) => ticket,
+            None => self.request(session)?,
+        };
+        let patience = self.period + session.timeout();
+        let silent_at = *self.waiting_since.get_or_insert_with(Instant::now) + patience;
+        let mut response = session.connection.take(ticket);
+        if response.is_none() {
+            session.idle(deadline.min(silent_at)).await?;
+            response = session.connection.take(ticket);
+        }
+        let now = Instant::now();
+        if response.is_some() {
+            self.ticket = None;
+        }
+        let notifications = match response {
+            Some(Ok(body)) => self.decode(&body, now)?,
+            // A server may drop a request that has waited for long.
+            None | Some(Err(Error::Service(StatusCode::BadTimeout))) => Vec::new(),
+            Some(Err(error)) => return Err(error),
+        };
+        if self.waiting_since.is_some() && now >= silent_at {
+            return Err(Error::Broken("the subscription has gone silent".into()));
+        }
+        // While a backlog is worked off, the clock's change may be far behind in it.
+        if notifications.is_empty() && self.clock.has_stopped(self.last_response, patience) {
+            return Err(Error::Broken("the subscription has stopped reporting changes".into()));
+        }
+        Ok(notifications)
+    }
+
+    fn request(&mut self, session: &mut Session) -> Result<Ticket> {
+        let acknowledge = |sequence_number| SubscriptionAcknowledgement { subscription_id: self.id, sequence_number };
+        let request = PublishRequest {
+            request_header: RequestHeader { timeout_hint: 0, ..session.connection.header() },
+            subscription_acknowledgements: Some(self.unacknowledged.take().map(acknowledge).into_iter().collect()),
+        };
+        Ok(*self.ticket.insert(session.connection.send(&request)?))
+    }
+
+    fn decode(&mut self, body: &[u8], now: Instant) -> Result<Vec<Notification>> {
+        let mut reader = Reader::new(body);
+        if reader.get::<u32>()? != self.id {
+            return Err(Error::malformed("it belongs to another subscription"));
+        }
+        let _available = reader.array(Reader::get::<u32>)?;
+        let _has_more: bool = reader.get()?;
+        let sequence_number = reader.get()?;
+        let _publish_time: i64 = reader.get()?;
+        let lists = reader.array(|reader| {
+            let (kind, body) = reader.extension_object()?;
+            reader.inside(body, |reader| notifications(kind.as_u32(), reader))
+        })?;
+        // A keep-alive has no notifications, and only announces the next number.
+        if !lists.is_empty() {
+            self.unacknowledged = Some(sequence_number);
+        }
+        self.waiting_since = None;
+        self.last_response = now;
+        let mut all: Vec<_> = lists.into_iter().flatten().collect();
+        let count = all.len();
+        all.retain(|notification| !matches!(notification, Notification::Change(CLOCK, _)));
+        if all.len() < count {
+            self.clock.record(now);
+        }
+        Ok(all)
+    }
+}
+
+impl Clock {
+    fn record(&mut self, now: Instant) {
+        if self.changes > 0 {
+            self.longest_pause = self.longest_pause.max(now - self.last_change);
+        }
+        self.changes = self.changes.saturating_add(1);
+        self.last_change = now;
+    }
+
+    fn has_stopped(&self, last_response: Instant, patience: Duration) -> bool {
+        self.changes >= CLOCK_CHANGES && last_response > self.last_change + 2 * self.longest_pause + patience
+    }
+}
+
+fn notifications(kind: Option<u32>, reader: &mut Reader<'_>) -> Result<Vec<Notification>> {
+    const CHANGES: u32 = ObjectId::DataChangeNotification_Encoding_DefaultBinary as u32;
+    const EVENTS: u32 = ObjectId::EventNotificationList_Encoding_DefaultBinary as u32;
+    const STATUS: u32 = ObjectId::StatusChangeNotification_Encoding_DefaultBinary as u32;
+    match kind {
+        Some(CHANGES) => reader.array(|reader| Ok(Notification::Change(reader.get()?, reader.sample()?))),
+        Some(EVENTS) => reader.array(|reader| Ok(Notification::Event(reader.get()?, reader.array(Reader::value)?))),
+        Some(STATUS) => {
+            Err(Error::Broken(format!("the server has ended the subscription with {}", status_name(reader.get()?))))
+        }
+        _ => Ok(Vec::new()),
+    }
+}
+
+pub fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_has_stopped_only_if_it_has_run_before() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let patience = Duration::from_secs(8);
+        let mut clock = Clock { changes: 0, last_change: start, longest_pause: Duration::ZERO };
+        for second in [30, 31, 36] {
+            assert!(!clock.has_stopped(at(1000), patience));
+            clock.record(at(second));
+        }
+        assert!(!clock.has_stopped(at(54), patience));
+        assert!(clock.has_stopped(at(55), patience));
+    }
+}
