@@ -76,7 +76,9 @@ fn find_server(target: Option<&str>) -> Result<Server, String> {
     let inputs = map?.inputs;
     let found = match (target, inputs.first()) {
         (Some(name), _) => inputs.iter().find(|input| input.topic == name || input.name == name),
-        (None, Some(first)) if inputs.iter().all(|input| input.server.endpoint == first.server.endpoint) => Some(first),
+        (None, Some(first)) if inputs.iter().all(|input| input.server.endpoint == first.server.endpoint) => {
+            Some(first)
+        }
         (None, _) => None,
     };
     found.map(|input| input.server.clone()).ok_or_else(|| {
@@ -91,7 +93,8 @@ fn block_on<T>(socket: &Socket, future: impl Future<Output = T>) -> T {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return output;
         }
-        let time = socket.wake_at().map(|at| at.saturating_duration_since(Instant::now())).unwrap_or_default();
+        let time =
+            socket.wake_at().map(|at| at.saturating_duration_since(Instant::now())).unwrap_or_default();
         let mut pollables = socket.pollables();
         pollables.push(subscribe_duration(time.as_nanos() as u64));
         wasip2::io::poll::poll(&pollables.iter().collect::<Vec<_>>());
@@ -108,7 +111,8 @@ async fn print(session: &mut Session, options: &Options<'_>) -> ua::Result<()> {
         println!("# ns={index} is {}", printable(uri));
     }
     println!("nodes = [");
-    let mut walk = Walk::new(root, Scope { depth: options.depth, max_nodes: ua::MAX_VISITED, batch_size: BATCH });
+    let mut walk =
+        Walk::new(root, Scope { depth: options.depth, max_nodes: ua::MAX_VISITED, batch_size: BATCH });
     while let Some(mut nodes) = walk.next(session).await? {
         // The standard's own objects, such as Server, have hundreds of variables that tell nothing of the plant.
         let is_standard = |node: &Found| options.root.is_none() && node.depth == 1 && node.id.namespace == 0;
@@ -116,7 +120,11 @@ async fn print(session: &mut Session, options: &Options<'_>) -> ua::Result<()> {
         for node in nodes.iter().filter(|node| !node.is_property) {
             walk.descend(node);
             if !node.is_variable && node.depth == options.depth {
-                println!("  # {}/ continues with --root '{}'", printable(&node.path), printable(&node.id.to_string()));
+                println!(
+                    "  # {}/ continues with --root '{}'",
+                    printable(&node.path),
+                    printable(&node.id.to_string())
+                );
             }
         }
         nodes.retain(|node| node.is_variable);
@@ -131,7 +139,9 @@ async fn print(session: &mut Session, options: &Options<'_>) -> ua::Result<()> {
     }
     println!("]");
     if walk.is_cut {
-        return Err(ua::Error::Refused("the list is cut at its limit; narrow it with --root or --depth".into()));
+        return Err(ua::Error::Refused(
+            "the list is cut at its limit; narrow it with --root or --depth".into(),
+        ));
     }
     walk.failure.map_or(Ok(()), |failure| Err(ua::Error::Refused(failure)))
 }
@@ -154,7 +164,12 @@ fn line(node: &Found, sample: &Sample, access_level: &Sample) -> String {
     if matches!(access_level.scalar(), Some(Scalar::Unsigned(level)) if level & CURRENT_WRITE != 0) {
         comment += ", can be written";
     }
-    format!("  {{ name = {}, id = {} }}, # {}", quoted(&name), quoted(&node.id.to_string()), printable(&comment))
+    format!(
+        "  {{ name = {}, id = {} }}, # {}",
+        quoted(&name),
+        quoted(&node.id.to_string()),
+        printable(&comment)
+    )
 }
 
 /// A string of TOML, in which the map's loader finds no variable.
@@ -182,7 +197,14 @@ mod tests {
     fn a_printed_line_is_read_back_as_the_same_node_whatever_its_names_are() {
         let name = "a\"\\\n]$PASSWORD\u{1b}";
         let id = NodeId::new(3, "\"DB\".\"x\"");
-        let node = Found { id: id.clone(), name: name.into(), path: name.into(), depth: 1, is_variable: true, is_property: false };
+        let node = Found {
+            id: id.clone(),
+            name: name.into(),
+            path: name.into(),
+            depth: 1,
+            is_variable: true,
+            is_property: false,
+        };
         let value = Value { kind: None, content: Content::Scalar(Scalar::Text("${A:?}\n".into())) };
         let line = line(&node, &Sample { value, ..Sample::default() }, &Sample::default());
         let map = map::tests::load(&format!("[[inputs.opcua]]\nnodes = [\n{line}\n]")).unwrap();

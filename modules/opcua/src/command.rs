@@ -2,7 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use opcua_types::{Array, ByteString, DataTypeId, DateTime, Guid, LocalizedText, NodeId, Variant, VariantScalarTypeId as Type};
+use opcua_types::{
+    Array, ByteString, DataTypeId, DateTime, Guid, LocalizedText, NodeId, Variant,
+    VariantScalarTypeId as Type,
+};
 use serde_json::Value as Json;
 
 use crate::ua::{Content, Sample, Scalar, type_name};
@@ -42,7 +45,8 @@ impl Shape {
         match (value.as_array(), rank) {
             (None, Rank::Scalar) => scalar(value, kind),
             (Some(elements), Rank::Array) => {
-                let elements = elements.iter().map(|element| scalar(element, kind)).collect::<Result<Vec<_>, _>>()?;
+                let elements =
+                    elements.iter().map(|element| scalar(element, kind)).collect::<Result<Vec<_>, _>>()?;
                 Array::new(kind, elements).map(Variant::from).map_err(|error| error.to_string())
             }
             (None, Rank::Array) => Err("the node takes an array".into()),
@@ -52,9 +56,7 @@ impl Shape {
 
     /// The declared type if it is a built-in one. Otherwise, as for an enumeration, the current value shows it.
     fn kind(&self) -> Result<Type, String> {
-        let is_declared = |number: &u32| {
-            matches!(self.data_type.scalar(), Some(Scalar::Text(id)) if *id == NodeId::new(0, *number).to_string())
-        };
+        let is_declared = |number: &u32| matches!(self.data_type.scalar(), Some(Scalar::Text(id)) if *id == NodeId::new(0, *number).to_string());
         let declared = (DataTypeId::Boolean as u32..=DataTypeId::LocalizedText as u32).find(is_declared);
         let kind = declared.and_then(|number| Type::try_from(number).ok()).or(self.current.value.kind);
         kind.ok_or_else(|| format!("the node's type is unknown: {}", self.why_unknown()))
@@ -87,7 +89,9 @@ fn scalar(value: &Json, kind: Type) -> Result<Variant, String> {
         Type::UInt32 => integer(value).map(Variant::UInt32),
         Type::Int64 => integer(value).map(Variant::Int64),
         Type::UInt64 => integer(value).map(Variant::UInt64),
-        Type::Float => value.as_f64().map(|number| number as f32).filter(|number| number.is_finite()).map(Variant::Float),
+        Type::Float => {
+            value.as_f64().map(|number| number as f32).filter(|number| number.is_finite()).map(Variant::Float)
+        }
         Type::Double => value.as_f64().map(Variant::Double),
         Type::String => value.as_str().map(Variant::from),
         Type::LocalizedText => value.as_str().map(|text| LocalizedText::from(text).into()),
@@ -157,14 +161,22 @@ mod tests {
     fn the_current_value_shows_a_derived_type() {
         let current = sample(Some(Type::Int32), Content::Array(Vec::new()));
         assert_eq!(shape("ns=3;i=11", -2, current.clone()).convert(&json!([1, 2])), Ok(vec![1i32, 2].into()));
-        assert_eq!(shape("ns=3;i=11", -2, current).convert(&json!(1)).unwrap_err(), "the node takes an array");
-        assert!(shape("i=24", -1, Sample::default()).convert(&json!(1)).unwrap_err().contains("type is unknown"));
+        assert_eq!(
+            shape("ns=3;i=11", -2, current).convert(&json!(1)).unwrap_err(),
+            "the node takes an array"
+        );
+        assert!(
+            shape("i=24", -1, Sample::default()).convert(&json!(1)).unwrap_err().contains("type is unknown")
+        );
     }
 
     #[test]
     fn a_range_holds_for_each_element_and_admits_only_numbers() {
         let passes = |value: Json| check_range(&value, &(0.0..=5.0)).is_ok();
-        assert_eq!([json!(5), json!([0, 5]), json!([0, 6]), json!("1"), json!(true)].map(passes), [true, true, false, false, false]);
+        assert_eq!(
+            [json!(5), json!([0, 5]), json!([0, 6]), json!("1"), json!(true)].map(passes),
+            [true, true, false, false, false]
+        );
         assert!(check_range(&json!("text"), &(f64::NEG_INFINITY..=f64::INFINITY)).is_ok());
     }
 }

@@ -76,7 +76,8 @@ pub fn run() -> Result<(), String> {
             check_at = Instant::now() + CHECK_INTERVAL;
         }
         gateway.turn();
-        let is_ready = gateway.broker.is_ready() && gateway.states.values().any(|state| *state <= State::Partial);
+        let is_ready =
+            gateway.broker.is_ready() && gateway.states.values().any(|state| *state <= State::Partial);
         if std::mem::replace(&mut was_ready, is_ready) != is_ready {
             readiness::set(is_ready);
         }
@@ -191,7 +192,8 @@ impl Gateway {
     fn report_health(&mut self, topic: String) {
         let tasks = self.tasks.iter().filter(|task| task.input.topic == topic);
         let mailboxes: Vec<_> = tasks.map(|task| task.mailbox.borrow()).collect();
-        if let Some(health) = Health::combine(mailboxes.iter().filter_map(|mailbox| mailbox.health.as_ref())) {
+        if let Some(health) = Health::combine(mailboxes.iter().filter_map(|mailbox| mailbox.health.as_ref()))
+        {
             self.states.insert(topic.clone(), health.state);
             self.broker.set_health(&topic, health);
         }
@@ -205,7 +207,9 @@ impl Gateway {
             Some((task, node, node.range.as_ref()?))
         });
         let Some((task, node, range)) = found else {
-            if self.waiting.iter().any(is_target) || self.leaving.iter().any(|(task, _)| is_target(&task.input)) {
+            if self.waiting.iter().any(is_target)
+                || self.leaving.iter().any(|(task, _)| is_target(&task.input))
+            {
                 return Err("the input is being stopped or replaced".into());
             }
             return Err("the map has no writable node of this name".into());
@@ -235,7 +239,8 @@ impl Gateway {
     fn wait(&mut self, deadline: Instant, stop: Option<&Pollable>) {
         let tasks = || self.tasks.iter().chain(self.leaving.iter().map(|(task, _)| task));
         let wakeups = tasks().filter_map(|task| task.socket.wake_at());
-        let deadline = wakeups.chain(self.leaving.iter().map(|(_, deadline)| *deadline)).fold(deadline, Instant::min);
+        let deadline =
+            wakeups.chain(self.leaving.iter().map(|(_, deadline)| *deadline)).fold(deadline, Instant::min);
         let pollables: Vec<_> = tasks().flat_map(|task| task.socket.pollables()).collect();
         let time = deadline.saturating_duration_since(Instant::now()).min(self.broker.longest_pause());
         self.broker.poll(time, &pollables.iter().chain(stop).collect::<Vec<_>>());

@@ -63,9 +63,19 @@ fn check() -> Result<(), String> {
             Acquisition::Poll(polling) => ("polls", polling.interval),
             Acquisition::Listen(listening) => ("subscribes to", listening.interval),
         };
-        println!("{} {verb} {}, every {}", input.topic, input.server.endpoint.url, humantime::format_duration(interval));
+        println!(
+            "{} {verb} {}, every {}",
+            input.topic,
+            input.server.endpoint.url,
+            humantime::format_duration(interval)
+        );
         for node in &input.nodes {
-            println!("  {} {}{}", node.name, node.address.text, if node.range.is_some() { ", writable" } else { "" });
+            println!(
+                "  {} {}{}",
+                node.name,
+                node.address.text,
+                if node.range.is_some() { ", writable" } else { "" }
+            );
         }
         for events in input.events() {
             println!("  the events of {}", events.notifier.text);

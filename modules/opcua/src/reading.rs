@@ -8,7 +8,7 @@ use serde_json::{Map, Number, Value as Json};
 
 use crate::map::{Events, Input, Node, Style, Timestamp};
 use crate::time;
-use crate::ua::{Content, Sample, Scalar, Value, status_name, type_name};
+use crate::ua::{Content, Sample, Scalar, Value, status_name, type_name, without_flags};
 
 /// The layout of the times in events, as in Telegraf.
 const RFC_3339: &str = "2006-01-02T15:04:05Z07:00";
@@ -38,7 +38,9 @@ struct Fields {
 pub fn of_sample(input: &Input, node: &Node, sample: &Sample, now: Duration) -> Converted {
     let style = &input.style;
     let mut fields = Fields::default();
-    let is_valid = sample.status.is_good() || style.valid_statuses.contains(&sample.status);
+    let is_named = |status| style.valid_statuses.contains(&status);
+    let is_valid =
+        sample.status.is_good() || is_named(sample.status) || is_named(without_flags(sample.status));
     if is_valid {
         fields.add(&node.name, &sample.value, &style.time_layout);
     } else {
@@ -159,7 +161,8 @@ pub fn value_json(value: &Value, layout: &str) -> Option<Json> {
 }
 
 fn scalar_json(scalar: &Scalar, layout: &str) -> Result<Json, &'static str> {
-    let finite = |number| Number::from_f64(number).map(Json::Number).ok_or("the value is not a finite number");
+    let finite =
+        |number| Number::from_f64(number).map(Json::Number).ok_or("the value is not a finite number");
     match scalar {
         Scalar::Boolean(value) => Ok((*value).into()),
         Scalar::Signed(value) => Ok((*value).into()),
@@ -175,8 +178,10 @@ fn scalar_json(scalar: &Scalar, layout: &str) -> Result<Json, &'static str> {
 
 /// A status as Telegraf writes it.
 fn quality(status: StatusCode) -> String {
-    match SubStatusCode::from_value(status.bits() & 0xffff_0000) {
-        Some(known) => format!("{} Status{} (0x{:X})", known.description().trim(), known.name(), status.bits()),
+    match SubStatusCode::from_value(without_flags(status).bits()) {
+        Some(known) => {
+            format!("{} Status{} (0x{:X})", known.description().trim(), known.name(), status.bits())
+        }
         None => format!("0x{:X}", status.bits()),
     }
 }
@@ -196,11 +201,17 @@ mod tests {
     }
 
     fn sample(content: Content, status: StatusCode) -> Sample {
-        Sample { value: Value { kind: Some(Type::Float), content }, status, source_time: ticks(10), server_time: ticks(20) }
+        Sample {
+            value: Value { kind: Some(Type::Float), content },
+            status,
+            source_time: ticks(10),
+            server_time: ticks(20),
+        }
     }
 
     fn convert(keys: &str, sample: &Sample) -> (Json, Option<String>) {
-        let map = load(&format!("[[inputs.opcua]]\n{keys}\nnodes = [{{ name = 'a', id = 'ns=2;s=A' }}]")).unwrap();
+        let map =
+            load(&format!("[[inputs.opcua]]\n{keys}\nnodes = [{{ name = 'a', id = 'ns=2;s=A' }}]")).unwrap();
         let input = &map.inputs[0];
         let mut converted = of_sample(input, &input.nodes[0], sample, Duration::from_secs(30));
         let error = converted.error.take();
@@ -217,7 +228,10 @@ mod tests {
         assert_eq!(convert("optional_fields = ['DataType']", &good), (expected, None));
         assert_eq!(convert("timestamp = 'server'", &good).0["timestamp"], 20);
         assert_eq!(convert("timestamp = 'source'", &good).0["timestamp"], 10);
-        assert_eq!(convert("timestamp = 'source'", &Sample { source_time: Some(0), ..good.clone() }).0["timestamp"], 20);
+        assert_eq!(
+            convert("timestamp = 'source'", &Sample { source_time: Some(0), ..good.clone() }).0["timestamp"],
+            20
+        );
         assert_eq!(convert("fieldexclude = ['Quality']", &good).0["fields"], json!({"a": 0.1}));
         assert_eq!(convert("tagdrop.id = ['*A']", &good).0, Json::Null);
     }
@@ -227,12 +241,20 @@ mod tests {
         let uncertain = sample(Content::Scalar(Scalar::Signed(5)), StatusCode::UncertainLastUsableValue);
         let (json, error) = convert("", &uncertain);
         assert_eq!(json["fields"].as_object().unwrap().keys().collect::<Vec<_>>(), ["Quality"]);
-        assert!(json["fields"]["Quality"].as_str().unwrap().ends_with("StatusUncertainLastUsableValue (0x40900000)"));
+        assert!(
+            json["fields"]["Quality"]
+                .as_str()
+                .unwrap()
+                .ends_with("StatusUncertainLastUsableValue (0x40900000)")
+        );
         assert_eq!(error.unwrap(), "UncertainLastUsableValue");
         let (json, error) = convert("workarounds.additional_valid_status_codes = ['0x40900000']", &uncertain);
         assert_eq!((&json["fields"]["a"], error), (&json!(5), None));
         for bits in [0x8fff_0000, 0xc000_0000] {
-            assert_eq!(convert("", &Sample { status: bits.into(), ..uncertain.clone() }).0["fields"].get("a"), None);
+            assert_eq!(
+                convert("", &Sample { status: bits.into(), ..uncertain.clone() }).0["fields"].get("a"),
+                None
+            );
         }
     }
 
@@ -242,7 +264,8 @@ mod tests {
         let (json, error) = convert("", &array);
         assert_eq!(json["fields"], json!({"a[0]": 1.0, "a[2]": 3.0, "Quality": GOOD}));
         assert_eq!(error.unwrap(), "the value is not a finite number");
-        let (json, error) = convert("", &sample(Content::Array(vec![Scalar::Text("x".repeat(60_000)); 5]), StatusCode::Good));
+        let (json, error) =
+            convert("", &sample(Content::Array(vec![Scalar::Text("x".repeat(60_000)); 5]), StatusCode::Good));
         assert_eq!((json, error.unwrap().as_str()), (Json::Null, "the array is too large for one reading"));
     }
 }

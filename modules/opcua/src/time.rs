@@ -7,7 +7,7 @@ use opcua_types::DateTime;
 
 const TICKS_BEFORE_1970: i64 = 11_644_473_600 * 10_000_000;
 /// The parts of Go's layouts, each before its own beginnings, as chrono names them. All times are in UTC.
-const PARTS: [(&str, &str); 26] = [
+const PARTS: [(&str, &str); 29] = [
     ("January", "%B"),
     ("Jan", "%b"),
     ("Monday", "%A"),
@@ -34,8 +34,10 @@ const PARTS: [(&str, &str); 26] = [
     ("-07:00", "+00:00"),
     ("-0700", "+0000"),
     ("-07", "+00"),
+    ("Z07:00", "Z"),
+    ("Z0700", "Z"),
+    ("Z07", "Z"),
 ];
-const ZONES: [(&str, &str); 3] = [("Z07:00", "Z"), ("Z0700", "Z"), ("Z07", "Z")];
 
 /// The time since 1970. Servers send the smallest or the largest time when they have none.
 pub fn unix(ticks: i64) -> Option<Duration> {
@@ -51,7 +53,7 @@ pub fn format(ticks: i64, mut layout: &str) -> String {
     let time = DateTime::from(ticks.clamp(0, DateTime::endtimes_ticks())).as_chrono();
     let mut text = String::new();
     while !layout.is_empty() {
-        let part = PARTS.iter().chain(&ZONES).find_map(|(part, format)| Some((layout.strip_prefix(part)?, format)));
+        let part = PARTS.iter().find_map(|(part, format)| Some((layout.strip_prefix(part)?, format)));
         if let Some((rest, format)) = part {
             _ = write!(text, "{}", time.format(format));
             layout = rest;
@@ -94,7 +96,7 @@ mod tests {
         for (layout, expected) in [
             ("2006-01-02T15:04:05.999999999Z07:00", "2026-03-07T14:05:09.12Z"),
             ("02.01.2006 15:04:05,000 -0700", "07.03.2026 14:05:09,120 +0000"),
-            ("Mon Jan _2 3:04PM MST 100%", "Sat Mar  7 2:05PM UTC 300%"),
+            ("Mon Jan _2 3:04PM MST %", "Sat Mar  7 2:05PM UTC %"),
         ] {
             assert_eq!(format(ticks, layout), expected);
         }

@@ -18,7 +18,12 @@ impl Work<'_> {
     }
 
     /// Returns why variables may be missing.
-    async fn walk(&mut self, session: &mut Session, mut walk: Walk, discovery: &Discovery) -> Result<Option<String>> {
+    async fn walk(
+        &mut self,
+        session: &mut Session,
+        mut walk: Walk,
+        discovery: &Discovery,
+    ) -> Result<Option<String>> {
         while let Some(nodes) = walk.next(session).await? {
             for found in nodes {
                 // As in Telegraf, the members and properties of variables are not visited.
@@ -29,7 +34,11 @@ impl Work<'_> {
                 if found.name.is_empty() || Node::RESERVED_NAMES.contains(&found.name.as_str()) {
                     continue;
                 }
-                for (_, series) in discovery.patterns.iter().filter(|(pattern, _)| fast_glob::glob_match(pattern, &found.path)) {
+                for (_, series) in discovery
+                    .patterns
+                    .iter()
+                    .filter(|(pattern, _)| fast_glob::glob_match(pattern, &found.path))
+                {
                     if self.discovered.len() == MAX_DISCOVERED {
                         return Ok(Some("more than 5,000 variables match; narrow the patterns".into()));
                     }

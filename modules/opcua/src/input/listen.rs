@@ -6,9 +6,9 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use opcua_types::{
-    AttributeId, ContentFilter, ContentFilterElement, EventFilter, ExtensionObject, FilterOperator, LiteralOperand,
-    MonitoredItemCreateRequest, MonitoringMode, MonitoringParameters, NodeId, QualifiedName, ReadValueId,
-    SimpleAttributeOperand,
+    AttributeId, ContentFilter, ContentFilterElement, EventFilter, ExtensionObject, FilterOperator,
+    LiteralOperand, MonitoredItemCreateRequest, MonitoringMode, MonitoringParameters, NodeId, QualifiedName,
+    ReadValueId, SimpleAttributeOperand,
 };
 
 use super::{Subject, Work};
@@ -22,7 +22,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const ITEMS_AT_ONCE: usize = 500;
 
 impl Work<'_> {
-    pub(super) async fn listen(&mut self, session: &mut Session, listening: &Listening) -> Result<Infallible> {
+    pub(super) async fn listen(
+        &mut self,
+        session: &mut Session,
+        listening: &Listening,
+    ) -> Result<Infallible> {
         let mut subscription = Subscription::create(session, listening.interval).await?;
         let all: Vec<_> = (0..self.node_count() + listening.events.len()).collect();
         let mut refused = self.monitor(session, &mut subscription, &all, listening).await?;
@@ -87,15 +91,21 @@ impl Work<'_> {
         self.input.events().get(handle.checked_sub(self.node_count())?)
     }
 
-    fn item(&self, handle: usize, session: &Session) -> std::result::Result<MonitoredItemCreateRequest, String> {
+    fn item(
+        &self,
+        handle: usize,
+        session: &Session,
+    ) -> std::result::Result<MonitoredItemCreateRequest, String> {
         if let Some(events) = self.events(handle) {
-            let notifier = ReadValueId::new(events.notifier.resolve(session.namespaces())?, AttributeId::EventNotifier);
+            let notifier =
+                ReadValueId::new(events.notifier.resolve(session.namespaces())?, AttributeId::EventNotifier);
             let filter = event_filter(events, &events.event_type.resolve(session.namespaces())?);
             return Ok(request(handle, notifier, &events.monitoring, ExtensionObject::from_message(filter)));
         }
         let node = self.node(handle).ok_or("the node is not in the map")?;
         let value = ReadValueId::new(node.address.resolve(session.namespaces())?, AttributeId::Value);
-        let filter = node.monitoring.filter.clone().map_or_else(ExtensionObject::null, ExtensionObject::from_message);
+        let filter =
+            node.monitoring.filter.clone().map_or_else(ExtensionObject::null, ExtensionObject::from_message);
         Ok(request(handle, value, &node.monitoring, filter))
     }
 
@@ -111,7 +121,12 @@ impl Work<'_> {
     }
 }
 
-fn request(handle: usize, what: ReadValueId, monitoring: &Monitoring, filter: ExtensionObject) -> MonitoredItemCreateRequest {
+fn request(
+    handle: usize,
+    what: ReadValueId,
+    monitoring: &Monitoring,
+    filter: ExtensionObject,
+) -> MonitoredItemCreateRequest {
     MonitoredItemCreateRequest {
         item_to_monitor: what,
         monitoring_mode: MonitoringMode::Reporting,
@@ -135,9 +150,13 @@ fn event_filter(events: &Events, event_type: &NodeId) -> EventFilter {
     let mut conditions = Vec::new();
     if !events.source_names.is_empty() {
         let mut operands = vec![ExtensionObject::from_message(field(&[QualifiedName::new(0, "SourceName")]))];
-        let literal = |name: &String| ExtensionObject::from_message(LiteralOperand { value: name.as_str().into() });
+        let literal =
+            |name: &String| ExtensionObject::from_message(LiteralOperand { value: name.as_str().into() });
         operands.extend(events.source_names.iter().map(literal));
-        conditions.push(ContentFilterElement { filter_operator: FilterOperator::InList, filter_operands: Some(operands) });
+        conditions.push(ContentFilterElement {
+            filter_operator: FilterOperator::InList,
+            filter_operands: Some(operands),
+        });
     }
     EventFilter {
         select_clauses: Some(events.fields.iter().map(|(_, path)| field(path)).collect()),

@@ -100,7 +100,10 @@ impl Task {
             has_new_health: false,
             is_connected: false,
             is_stopping: false,
-            watch: ConnectionWatch::new(peer, "see the log, and check the server's load and request_timeout in the map"),
+            watch: ConnectionWatch::new(
+                peer,
+                "see the log, and check the server's load and request_timeout in the map",
+            ),
             error: None,
         }));
         let socket = Rc::new(Socket::default());
@@ -180,7 +183,13 @@ impl Mailbox {
     }
 }
 
-async fn run(mut client: Client, input: Rc<Input>, mailbox: Rc<RefCell<Mailbox>>, socket: Rc<Socket>, outlet: Outlet) {
+async fn run(
+    mut client: Client,
+    input: Rc<Input>,
+    mailbox: Rc<RefCell<Mailbox>>,
+    socket: Rc<Socket>,
+    outlet: Outlet,
+) {
     let mut pause = FIRST_PAUSE;
     loop {
         if mailbox.borrow().is_stopping {
@@ -228,14 +237,30 @@ async fn unless_stopped<T>(mailbox: &RefCell<Mailbox>, future: impl Future<Outpu
     poll_fn(|context| {
         let output = future.as_mut().poll(context).map(Some);
         let mailbox = mailbox.borrow();
-        if output.is_pending() && mailbox.is_stopping && mailbox.current.is_none() { Poll::Ready(None) } else { output }
+        if output.is_pending() && mailbox.is_stopping && mailbox.current.is_none() {
+            Poll::Ready(None)
+        } else {
+            output
+        }
     })
     .await
 }
 
 /// Gets values and carries out writes, until the session fails.
-async fn work(session: &mut Session, input: &Input, mailbox: &RefCell<Mailbox>, outlet: &Outlet) -> Result<Infallible> {
-    let mut work = Work { input, mailbox, outlet, discovered: Vec::new(), errors: BTreeMap::new(), has_new_errors: true };
+async fn work(
+    session: &mut Session,
+    input: &Input,
+    mailbox: &RefCell<Mailbox>,
+    outlet: &Outlet,
+) -> Result<Infallible> {
+    let mut work = Work {
+        input,
+        mailbox,
+        outlet,
+        discovered: Vec::new(),
+        errors: BTreeMap::new(),
+        has_new_errors: true,
+    };
     session.prepare().await?;
     {
         let mut mailbox = mailbox.borrow_mut();
@@ -298,14 +323,19 @@ impl Work<'_> {
         } else {
             State::Failed
         };
-        let errors = self.errors.iter().filter_map(|(subject, error)| Some((self.describe(*subject)?, error.clone())));
+        let errors =
+            self.errors.iter().filter_map(|(subject, error)| Some((self.describe(*subject)?, error.clone())));
         self.mailbox.borrow_mut().set_health(Health { state, errors: errors.collect() });
     }
 
     fn describe(&self, subject: Subject) -> Option<String> {
         match subject {
-            Subject::Node(index) => self.node(index).map(|node| format!("{} ({})", node.name, node.address.text)),
-            Subject::Events(index) => self.input.events().get(index).map(|events| format!("events ({})", events.notifier.text)),
+            Subject::Node(index) => {
+                self.node(index).map(|node| format!("{} ({})", node.name, node.address.text))
+            }
+            Subject::Events(index) => {
+                self.input.events().get(index).map(|events| format!("events ({})", events.notifier.text))
+            }
             Subject::Discovery => Some("browse".into()),
         }
     }

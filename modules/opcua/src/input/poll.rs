@@ -63,7 +63,12 @@ impl Work<'_> {
     }
 
     /// Publishes the values of each request before the next one, so that a large poll needs no more memory than a small one.
-    async fn read_all(&mut self, session: &mut Session, resolved: &Resolved, polling: &Polling) -> Result<()> {
+    async fn read_all(
+        &mut self,
+        session: &mut Session,
+        resolved: &Resolved,
+        polling: &Polling,
+    ) -> Result<()> {
         let mut done = 0;
         let mut retries = polling.retries;
         while let Some(rest @ [_, ..]) = resolved.ids.get(done..) {
@@ -112,6 +117,9 @@ mod tests {
     fn polls_keep_their_rhythm_and_are_not_made_up_for() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!([0, 3, 10, 37].map(|now| next_poll(start, Duration::from_secs(10), at(now))), [10, 10, 20, 40].map(at));
+        assert_eq!(
+            [0, 3, 10, 37].map(|now| next_poll(start, Duration::from_secs(10), at(now))),
+            [10, 10, 20, 40].map(at)
+        );
     }
 }

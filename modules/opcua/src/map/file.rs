@@ -30,10 +30,14 @@ pub fn parse(
         let defaults = document.defaults()?;
         let mut sections = Vec::new();
         for kind in [Kind::Poller, Kind::Listener] {
-            sections.extend(document.plugins("inputs", kind.plugin())?.into_iter().map(|section| (kind, section)));
+            sections.extend(
+                document.plugins("inputs", kind.plugin())?.into_iter().map(|section| (kind, section)),
+            );
         }
         if let Some((kind, section)) = sections.get(MAX_INPUTS) {
-            return Err(section.about(kind.plugin(), &format!("is one more than the limit of {MAX_INPUTS} inputs")));
+            return Err(
+                section.about(kind.plugin(), &format!("is one more than the limit of {MAX_INPUTS} inputs"))
+            );
         }
         let mut loader = Loader { defaults, budget, named, warnings: document.ignored() };
         let mut inputs = Vec::new();
@@ -41,7 +45,8 @@ pub fn parse(
             let input = input::read(section, *kind, &mut loader)?;
             let is_empty = input.nodes.is_empty() && input.events().is_empty() && input.discovery.is_none();
             if is_empty && purpose == Purpose::Run {
-                return Err(section.about("nodes", "is missing; the command `opcua browse` lists those of the server"));
+                return Err(section
+                    .about("nodes", "is missing; the command `opcua browse` lists those of the server"));
             }
             inputs.push(input);
         }
@@ -66,7 +71,10 @@ fn assign_topics(inputs: &mut [Input], warnings: &mut Vec<String>) {
             let server = input.server.endpoint.to_string();
             input.topic = format!("{}@{}", input.topic, topic_level(&server));
             input.style.endpoint_tag = Some(server);
-            warnings.push(format!("several servers have an input named {:?}: one is {} in topics", input.name, input.topic));
+            warnings.push(format!(
+                "several servers have an input named {:?}: one is {} in topics",
+                input.name, input.topic
+            ));
         }
     }
 }
@@ -77,7 +85,10 @@ fn check_writable<'a, 'b: 'a>(inputs: impl Iterator<Item = (&'a Input, &'a Secti
     for (input, section) in inputs {
         for node in input.writable() {
             if !seen.insert((&input.topic, &node.name)) {
-                return Err(section.about("name", &format!("{:?} has two writable nodes named {:?}", input.name, node.name)));
+                return Err(section.about(
+                    "name",
+                    &format!("{:?} has two writable nodes named {:?}", input.name, node.name),
+                ));
             }
         }
     }

@@ -10,8 +10,8 @@ use sampan_telegraf::{Series, Tags};
 
 use super::node::{self, Group};
 use super::{
-    Acquisition, Address, Discovery, Events, Input, Listening, Monitoring, NamedFiles, Node, Polling, Style, Timestamp,
-    server,
+    Acquisition, Address, Discovery, Events, Input, Listening, Monitoring, NamedFiles, Node, Polling, Style,
+    Timestamp, server,
 };
 use crate::ua::{MAX_VISITED, Scope};
 
@@ -97,7 +97,8 @@ pub(super) fn read(section: &Section<'_>, kind: Kind, loader: &mut Loader<'_>) -
 
 fn style(section: &Section<'_>, workarounds: &Section<'_>, global_tags: &Tags) -> Result<Style> {
     const STATUSES: &str = "additional_valid_status_codes";
-    let timestamps = [("gather", Timestamp::Gather), ("server", Timestamp::Server), ("source", Timestamp::Source)];
+    let timestamps =
+        [("gather", Timestamp::Gather), ("server", Timestamp::Server), ("source", Timestamp::Source)];
     let optional_fields = section.strings("optional_fields")?;
     if optional_fields.iter().any(|field| *field != "DataType") {
         return Err(section.about("optional_fields", "can only have \"DataType\""));
@@ -105,7 +106,9 @@ fn style(section: &Section<'_>, workarounds: &Section<'_>, global_tags: &Tags) -
     let status = |text: &str| {
         let digits = text.strip_prefix("0x").or(text.strip_prefix("0X"));
         let number = digits.map_or_else(|| text.parse(), |digits| u32::from_str_radix(digits, 16));
-        number.map(StatusCode::from).map_err(|_| workarounds.about(STATUSES, "must have numbers such as \"0x40900000\""))
+        number
+            .map(StatusCode::from)
+            .map_err(|_| workarounds.about(STATUSES, "must have numbers such as \"0x40900000\""))
     };
     Ok(Style {
         filter: Filter::read(section, global_tags)?.into_owned(),
@@ -140,7 +143,10 @@ fn polling(section: &Section<'_>, workarounds: &Section<'_>, loader: &mut Loader
     Ok(Polling {
         interval: interval(section, "interval", loader.defaults.interval)?,
         retries: section.integer("read_retry_count", u32::MAX)?.unwrap_or(0),
-        retry_pause: section.duration("read_retry_timeout")?.filter(|pause| !pause.is_zero()).unwrap_or(RETRY_PAUSE),
+        retry_pause: section
+            .duration("read_retry_timeout")?
+            .filter(|pause| !pause.is_zero())
+            .unwrap_or(RETRY_PAUSE),
         error_threshold,
     })
 }
@@ -162,7 +168,13 @@ fn listening(section: &Section<'_>, workarounds: &Section<'_>, loader: &mut Load
     })
 }
 
-fn nodes(section: &Section<'_>, name: &str, kind: Kind, style: &Style, loader: &mut Loader<'_>) -> Result<Vec<Node>> {
+fn nodes(
+    section: &Section<'_>,
+    name: &str,
+    kind: Kind,
+    style: &Style,
+    loader: &mut Loader<'_>,
+) -> Result<Vec<Node>> {
     let mut lists = vec![(Group::plain(name), section.sections("nodes")?)];
     for group in section.sections("group")? {
         let members = group.sections("nodes")?;
@@ -185,7 +197,9 @@ fn nodes(section: &Section<'_>, name: &str, kind: Kind, style: &Style, loader: &
             loader.ignore(&member, &["data_type", "description"], "");
             let node = node::read(&member, &group)?;
             if !seen.insert((node.name.clone(), node.address.text.clone(), node.series.clone())) {
-                return Err(member.about("name", &format!("{:?} is repeated with the same ID and tags", node.name)));
+                return Err(
+                    member.about("name", &format!("{:?} is repeated with the same ID and tags", node.name))
+                );
             }
             loader.budget.spend_on_tags(&style.filter.modify(&node.series).tags)?;
             nodes.push(node);
@@ -250,8 +264,12 @@ fn discovery(section: &Section<'_>, name: &str, loader: &mut Loader<'_>) -> Resu
     let mut patterns = Vec::new();
     for path in section.sections("paths")? {
         let pattern = path.string("pattern")?.ok_or_else(|| path.missing("pattern"))?;
-        fast_glob::validate(pattern).map_err(|error| path.about("pattern", &format!("is invalid: {error}")))?;
-        let series = Series { measurement: path.string("name")?.unwrap_or(name).into(), tags: path.tags("default_tags")? };
+        fast_glob::validate(pattern)
+            .map_err(|error| path.about("pattern", &format!("is invalid: {error}")))?;
+        let series = Series {
+            measurement: path.string("name")?.unwrap_or(name).into(),
+            tags: path.tags("default_tags")?,
+        };
         path.finish()?;
         patterns.push((pattern.to_owned(), Rc::new(series)));
     }

@@ -68,26 +68,37 @@ impl Address {
     /// The node's ID on a server with these namespaces.
     pub fn resolve<'a>(&self, mut namespaces: impl Iterator<Item = (u16, &'a str)>) -> Result<NodeId> {
         let Some(uri) = &self.uri else { return Ok(self.id.clone()) };
-        let (namespace, _) =
-            namespaces.find(|(_, known)| known == uri).ok_or_else(|| format!("the server has no namespace {uri:?}"))?;
+        let (namespace, _) = namespaces
+            .find(|(_, known)| known == uri)
+            .ok_or_else(|| format!("the server has no namespace {uri:?}"))?;
         Ok(NodeId { namespace, identifier: self.id.identifier.clone() })
     }
 
     pub(super) fn read(section: &Section<'_>, defaults: &Namespace) -> Result<Self> {
         if let Some(text) = section.long_string("id", MAX_ID_BYTES)? {
             let own = Namespace::read(section)?;
-            if own.prefix.is_some() || own.identifier_type.is_some() || text_or_number(section, "identifier")?.is_some() {
-                return Err(section.about("id", "excludes namespace, namespace_uri, identifier_type and identifier"));
+            if own.prefix.is_some()
+                || own.identifier_type.is_some()
+                || text_or_number(section, "identifier")?.is_some()
+            {
+                return Err(
+                    section.about("id", "excludes namespace, namespace_uri, identifier_type and identifier")
+                );
             }
             return Self::parse(text).ok_or_else(|| section.about("id", EXPECTED_ID));
         }
         let own = Namespace::read(section)?;
-        let identifier = text_or_number(section, "identifier")?.ok_or_else(|| section.missing("id or identifier"))?;
+        let identifier =
+            text_or_number(section, "identifier")?.ok_or_else(|| section.missing("id or identifier"))?;
         let prefix = own.prefix.or(defaults.prefix.clone());
         let prefix = prefix.ok_or_else(|| section.missing("namespace or namespace_uri"))?;
-        let kind = own.identifier_type.or(defaults.identifier_type).ok_or_else(|| section.missing("identifier_type"))?;
-        Self::parse(&format!("{prefix};{kind}={identifier}"))
-            .ok_or_else(|| section.about("identifier", &format!("does not fit the identifier_type \"{kind}\"")))
+        let kind = own
+            .identifier_type
+            .or(defaults.identifier_type)
+            .ok_or_else(|| section.missing("identifier_type"))?;
+        Self::parse(&format!("{prefix};{kind}={identifier}")).ok_or_else(|| {
+            section.about("identifier", &format!("does not fit the identifier_type \"{kind}\""))
+        })
     }
 }
 
@@ -121,7 +132,10 @@ impl Group {
 
     pub fn read(section: &Section<'_>, name: &str) -> Result<Self> {
         Ok(Self {
-            series: Rc::new(Series { measurement: section.string("name")?.unwrap_or(name).into(), tags: tags(section)? }),
+            series: Rc::new(Series {
+                measurement: section.string("name")?.unwrap_or(name).into(),
+                tags: tags(section)?,
+            }),
             namespace: Namespace::read(section)?,
             sampling_interval: section.duration("sampling_interval")?.unwrap_or_default(),
         })
@@ -146,7 +160,13 @@ pub(super) fn read(section: &Section<'_>, group: &Group) -> Result<Node> {
     if !own_tags.is_empty() {
         Rc::make_mut(&mut series).tags.extend(own_tags);
     }
-    Ok(Node { name: name.into(), address: Address::read(section, &group.namespace)?, series, monitoring, range })
+    Ok(Node {
+        name: name.into(),
+        address: Address::read(section, &group.namespace)?,
+        series,
+        monitoring,
+        range,
+    })
 }
 
 /// Telegraf wants a string, and people also write a number.
@@ -211,7 +231,11 @@ fn data_change_filter(section: &Section<'_>) -> Result<DataChangeFilter> {
         ("StatusValue", DataChangeTrigger::StatusValue),
         ("StatusValueTimestamp", DataChangeTrigger::StatusValueTimestamp),
     ];
-    let types = [("None", DeadbandType::None), ("Absolute", DeadbandType::Absolute), ("Percent", DeadbandType::Percent)];
+    let types = [
+        ("None", DeadbandType::None),
+        ("Absolute", DeadbandType::Absolute),
+        ("Percent", DeadbandType::Percent),
+    ];
     let trigger = section.choice("trigger", &triggers)?.unwrap_or(DataChangeTrigger::StatusValue);
     let kind = section.choice("deadband_type", &types)?;
     let value = section.number("deadband_value")?;

@@ -16,7 +16,8 @@ use crate::ua::{Endpoint, Login, Mode, POLICIES, Policy, Server};
 
 const MAX_FILE_BYTES: usize = 64 << 10;
 const SHORTEST_TIMEOUT: Duration = Duration::from_millis(100);
-const MODES: [(&str, Mode); 3] = [("None", Mode::None), ("Sign", Mode::Sign), ("SignAndEncrypt", Mode::SignAndEncrypt)];
+const MODES: [(&str, Mode); 3] =
+    [("None", Mode::None), ("Sign", Mode::Sign), ("SignAndEncrypt", Mode::SignAndEncrypt)];
 
 /// The files that maps have named, with hashes of what reading them gave. A changed Secret counts as an edit of the map.
 #[derive(Default)]
@@ -52,7 +53,8 @@ impl NamedFiles {
 
 fn read_file(path: &str) -> Result<Vec<u8>> {
     let mut content = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut content));
+    let read =
+        File::open(path).and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut content));
     if read.map_err(|error| error.to_string())? > MAX_FILE_BYTES {
         return Err("it is larger than 64 KiB".into());
     }
@@ -78,7 +80,8 @@ pub fn default_server(endpoint: Endpoint) -> Server {
 
 pub(super) fn read(section: &Section<'_>, loader: &mut Loader<'_>) -> Result<Server> {
     let endpoint = Endpoint::parse(section.string("endpoint")?.unwrap_or("opc.tcp://localhost:4840"));
-    let endpoint = endpoint.ok_or_else(|| section.about("endpoint", "must be a URL such as \"opc.tcp://plc:4840\""))?;
+    let endpoint =
+        endpoint.ok_or_else(|| section.about("endpoint", "must be a URL such as \"opc.tcp://plc:4840\""))?;
     let mut server = default_server(endpoint);
     restrict_security(section, &mut server)?;
     server.login = login(section, loader)?;
@@ -91,9 +94,12 @@ pub(super) fn read(section: &Section<'_>, loader: &mut Loader<'_>) -> Result<Ser
     server.trust = trust(section, &server.endpoint, loader)?;
     if !server.may_sign() && server.trust != Trust::FirstUse {
         if server.login == Login::Anonymous {
-            return Err(section.about("security_policy", "must sign, or the server's certificate cannot be checked"));
+            return Err(
+                section.about("security_policy", "must sign, or the server's certificate cannot be checked")
+            );
         }
-        let warning = "does not sign, so the server's certificate protects only the login, and not the values";
+        let warning =
+            "does not sign, so the server's certificate protects only the login, and not the values";
         loader.warnings.push(section.about("security_policy", warning));
     }
     for (key, timeout) in [
@@ -164,17 +170,23 @@ fn login(section: &Section<'_>, loader: &mut Loader<'_>) -> Result<Login> {
     }
     Ok(match method {
         Method::Anonymous => Login::Anonymous,
-        Method::UserName => {
-            Login::Password { user: secret(section, "username")?, password: secret(section, "password")?, allows_plaintext }
+        Method::UserName => Login::Password {
+            user: secret(section, "username")?,
+            password: secret(section, "password")?,
+            allows_plaintext,
+        },
+        Method::Certificate => {
+            Login::Certificate(identity(section, "user_certificate", "user_private_key", loader.named)?)
         }
-        Method::Certificate => Login::Certificate(identity(section, "user_certificate", "user_private_key", loader.named)?),
     })
 }
 
 fn secret(section: &Section<'_>, key: &'static str) -> Result<String> {
     let text = section.string(key)?.ok_or_else(|| section.missing(key))?;
     if text.starts_with("@{") && text.ends_with('}') {
-        return Err(section.about(key, "names a secret store; name a variable instead, as in \"${PASSWORD}\""));
+        return Err(
+            section.about(key, "names a secret store; name a variable instead, as in \"${PASSWORD}\"")
+        );
     }
     Ok(text.into())
 }
@@ -188,7 +200,9 @@ fn load<T>(
 ) -> Result<Option<T>> {
     let Some(path) = section.string(key)? else { return Ok(None) };
     let parsed = named.read(path).and_then(|content| parse(&content));
-    parsed.map(Some).map_err(|error| section.about(key, &format!("names {path}, which cannot be used: {error}")))
+    parsed
+        .map(Some)
+        .map_err(|error| section.about(key, &format!("names {path}, which cannot be used: {error}")))
 }
 
 fn identity(
@@ -199,7 +213,11 @@ fn identity(
 ) -> Result<Option<Rc<Identity>>> {
     let certificates = load(section, certificate_key, named, Certificate::parse_file)?;
     let Some(certificate) = certificates.into_iter().flatten().next() else {
-        return if section.string(private_key)?.is_some() { Err(section.missing(certificate_key)) } else { Ok(None) };
+        return if section.string(private_key)?.is_some() {
+            Err(section.missing(certificate_key))
+        } else {
+            Ok(None)
+        };
     };
     let identity = load(section, private_key, named, |file| Identity::new(certificate, file))?;
     Ok(Some(Rc::new(identity.ok_or_else(|| section.missing(private_key))?)))
@@ -211,7 +229,9 @@ fn trust(section: &Section<'_>, endpoint: &Endpoint, loader: &Loader<'_>) -> Res
     let trusted = load(section, "remote_certificate", loader.named, Certificate::parse_file)?;
     match (trusted, section.string(FINGERPRINT)?) {
         (Some(_), Some(_)) => Err(section.about(FINGERPRINT, "excludes remote_certificate")),
-        (Some(trusted), None) => Ok(Trust::Certificates { trusted, name: name.unwrap_or(&endpoint.host).into() }),
+        (Some(trusted), None) => {
+            Ok(Trust::Certificates { trusted, name: name.unwrap_or(&endpoint.host).into() })
+        }
         (None, _) if name.is_some() => Err(section.about("remote_name", "needs remote_certificate")),
         (None, Some(text)) => parse_fingerprint(text)
             .map(Trust::Fingerprint)

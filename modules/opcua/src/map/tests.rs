@@ -56,7 +56,10 @@ fn nodes_inherit_from_their_groups() {
     assert_eq!(level.series.tags.values().collect::<Vec<_>>(), ["1", "new"]);
     assert_eq!(level.monitoring.sampling_interval, Duration::from_secs(2));
     let filter = level.monitoring.filter.as_ref().unwrap();
-    assert_eq!((filter.trigger, filter.deadband_type, filter.deadband_value), (DataChangeTrigger::StatusValue, 1, 0.5));
+    assert_eq!(
+        (filter.trigger, filter.deadband_type, filter.deadband_value),
+        (DataChangeTrigger::StatusValue, 1, 0.5)
+    );
     assert_eq!((&level.range, &limit.range), (&None, &Some(f64::NEG_INFINITY..=5.0)));
     assert_eq!(limit.address.resolve([(4, "urn:a;b")].into_iter()), Ok(NodeId::new(4, "x;i=1")));
     assert!(limit.address.resolve([(4, "urn:a")].into_iter()).is_err());
@@ -64,7 +67,9 @@ fn nodes_inherit_from_their_groups() {
 
 #[test]
 fn ids_of_each_type_are_parsed_or_refused() {
-    for text in ["i=85", "ns=2;s=\"DB\".\"a;b\"", "ns=1;g=72962b91-fa75-4ae6-8d28-b404dc7daf63", "ns=1;b=AQI="] {
+    for text in
+        ["i=85", "ns=2;s=\"DB\".\"a;b\"", "ns=1;g=72962b91-fa75-4ae6-8d28-b404dc7daf63", "ns=1;b=AQI="]
+    {
         assert_eq!(Address::parse(text).unwrap().resolve(std::iter::empty()).unwrap().to_string(), text);
     }
     for text in ["", "85", "ns=2", "ns=70000;i=1", "i=x", "s=", "g=1", "b=!", "nsu=;i=1", "€=1"] {
@@ -79,7 +84,10 @@ fn a_mistake_is_named_with_its_line() {
     for (keys, expected) in [
         ("endpoint = 'http://plc'", "2: endpoint must be a URL"),
         ("\nsecurity_polcy = 'None'", "3: security_polcy is not a known key"),
-        ("security_policy = 'None'\nsecurity_mode = 'Sign'", "3: security_mode and security_policy must both"),
+        (
+            "security_policy = 'None'\nsecurity_mode = 'Sign'",
+            "3: security_mode and security_policy must both",
+        ),
         ("auth_method = 'UserName'\nusername = 'a'", "1: password is missing"),
         ("username = 'a'\npassword = '${UNSET}'", "3: password has a variable that is not set"),
         ("username = 'a'\npassword = '@{vault:a}'", "3: password names a secret store"),
@@ -94,7 +102,10 @@ fn a_mistake_is_named_with_its_line() {
         ("group = [{ nodes = [{ name = 'b', id = 'i=1', max = 1 }] }]", "2: max needs writable"),
         ("group = [{ nodes = [{ name = 'Quality', id = 'i=1' }] }]", "2: name \"Quality\" is that of"),
         ("group = [{ nodes = [{ name = 'a', id = 'i=1' }] }]", "2: name \"a\" is repeated"),
-        ("group = [{ namespace = '1', identifier_type = 'i', nodes = [{ name = 'b', identifier = 'x' }] }]", "2: identifier does not fit"),
+        (
+            "group = [{ namespace = '1', identifier_type = 'i', nodes = [{ name = 'b', identifier = 'x' }] }]",
+            "2: identifier does not fit",
+        ),
         ("browse.paths = [{ pattern = '{a' }]", "2: pattern is invalid"),
     ] {
         let error = load(&format!("[[inputs.opcua]]\n{keys}\n{NODES}")).err().unwrap_or_default();
@@ -117,13 +128,17 @@ fn security_and_the_user_are_read() {
     let keys = "security_policy = 'Aes256Sha256RsaPss'\nsecurity_mode = 'Sign'\nusername = 'a'\npassword = \"${PASSWORD}\"";
     let server = load(&format!("[[inputs.opcua]]\n{keys}\n{NODES}")).unwrap().inputs.remove(0).server;
     assert_eq!((server.policies, server.modes), (vec![Some(Policy::Aes256Sha256RsaPss)], vec![Mode::Sign]));
-    assert!(server.login == Login::Password { user: "a".into(), password: "se\"cret".into(), allows_plaintext: false });
+    assert!(
+        server.login
+            == Login::Password { user: "a".into(), password: "se\"cret".into(), allows_plaintext: false }
+    );
 }
 
 #[test]
 fn inputs_of_one_name_share_a_topic_only_on_one_server() {
     let input = |host| format!("[[inputs.opcua]]\nendpoint = 'opc.tcp://{host}'\n{NODES}\n");
-    let topics = |text: String| load(&text).map(|map| Vec::from_iter(map.inputs.into_iter().map(|input| input.topic)));
+    let topics =
+        |text: String| load(&text).map(|map| Vec::from_iter(map.inputs.into_iter().map(|input| input.topic)));
     assert_eq!(topics(input("a") + &input("a")).unwrap(), ["opcua", "opcua"]);
     assert_eq!(topics(input("a") + &input("b")).unwrap(), ["opcua@a:4840", "opcua@b:4840"]);
     let writable = input("a").replace(" }]", ", writable = true }]");

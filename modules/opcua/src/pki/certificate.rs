@@ -35,7 +35,8 @@ struct Parts {
 /// The labels and contents of the blocks of a PEM file. Text around them and the kind of line ends do not matter.
 pub(super) fn pem_blocks(file: &[u8]) -> Vec<(String, Vec<u8>)> {
     // Without its zeros, ASCII in UTF-16 is ASCII.
-    let text: String = file.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect();
+    let text: String =
+        file.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect();
     let block = |rest: &str| {
         let (label, rest) = rest.split_once("-----")?;
         let (content, _) = rest.split_once("-----END ")?;
@@ -74,7 +75,8 @@ impl Certificate {
     }
 
     pub(super) fn parse(der: &[u8]) -> Result<Self, String> {
-        let parsed = CertificateInner::<Raw>::from_der(der).map_err(|error| format!("it is no certificate: {error}"))?;
+        let parsed = CertificateInner::<Raw>::from_der(der)
+            .map_err(|error| format!("it is no certificate: {error}"))?;
         let key = parsed.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes();
         let key = PublicKey::from_pkcs1_der(key).ok().filter(|key| key.size() * 8 <= MAX_KEY_BITS);
         let key = key.ok_or("its key is not one of RSA with 1,024 to 4,096 bits")?;
@@ -122,7 +124,9 @@ impl Certificate {
     /// Its host names, addresses and URIs.
     pub(super) fn names(&self) -> Vec<String> {
         let text = |name| match name {
-            GeneralName::DnsName(name) | GeneralName::UniformResourceIdentifier(name) => Some(name.to_string()),
+            GeneralName::DnsName(name) | GeneralName::UniformResourceIdentifier(name) => {
+                Some(name.to_string())
+            }
             GeneralName::IpAddress(address) => {
                 let bytes = address.as_bytes();
                 let short = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
@@ -142,7 +146,9 @@ impl Certificate {
     pub(super) fn has_issued(&self, subject: &Self, intermediates: usize) -> bool {
         let own = self.0.parsed.tbs_certificate();
         let Ok(Some((_, constraints))) = own.get_extension::<BasicConstraints>() else { return false };
-        let may_sign = own.get_extension::<KeyUsage>().is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()));
+        let may_sign = own
+            .get_extension::<KeyUsage>()
+            .is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.key_cert_sign()));
         constraints.ca
             && may_sign
             && constraints.path_len_constraint.is_none_or(|limit| intermediates <= limit.into())
@@ -151,7 +157,8 @@ impl Certificate {
     }
 
     fn is_signed_by(&self, key: &PublicKey) -> bool {
-        let Some(signed) = AnyRef::from_der(self.der()).ok().and_then(|whole| first_element(whole.value())) else {
+        let Some(signed) = AnyRef::from_der(self.der()).ok().and_then(|whole| first_element(whole.value()))
+        else {
             return false;
         };
         let signature = self.0.parsed.signature().raw_bytes();

@@ -9,6 +9,7 @@ use rsa::pkcs1::DecodeRsaPrivateKey as _;
 use rsa::pkcs1v15::{Signature, SigningKey};
 use rsa::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _};
 use sha2::Sha256;
+use x509_cert::TbsCertificate;
 use x509_cert::builder::profile::BuilderProfile;
 use x509_cert::builder::{Builder as _, CertificateBuilder};
 use x509_cert::der::asn1::Ia5String;
@@ -24,7 +25,6 @@ use x509_cert::name::Name;
 use x509_cert::serial_number::SerialNumber;
 use x509_cert::spki::{SubjectPublicKeyInfoOwned, SubjectPublicKeyInfoRef};
 use x509_cert::time::Validity;
-use x509_cert::TbsCertificate;
 
 use super::Certificate;
 use super::certificate::{pem, pem_blocks};
@@ -70,7 +70,10 @@ fn self_signed(key: &PrivateKey) -> Result<String, Box<dyn Error>> {
         uri: Ia5String::new(&format!("urn:sampan:opcua:{number:016x}"))?,
     };
     // The dates are fixed, because the clocks of gateways and controllers are often not set.
-    let validity = Validity::new(DateTime::new(2000, 1, 1, 0, 0, 0)?.into(), DateTime::new(2049, 12, 31, 0, 0, 0)?.into());
+    let validity = Validity::new(
+        DateTime::new(2000, 1, 1, 0, 0, 0)?.into(),
+        DateTime::new(2049, 12, 31, 0, 0, 0)?.into(),
+    );
     let public = SubjectPublicKeyInfoOwned::from_key(&key.to_public_key())?;
     let builder = CertificateBuilder::new(application, SerialNumber::from(number), validity, public)?;
     let certificate = builder.build::<_, Signature>(&SigningKey::<Sha256>::new(key.clone()))?;
@@ -97,8 +100,10 @@ impl BuilderProfile for Application {
             | KeyUsages::KeyEncipherment
             | KeyUsages::DataEncipherment
             | KeyUsages::KeyCertSign;
-        let names =
-            vec![GeneralName::UniformResourceIdentifier(self.uri.clone()), GeneralName::DnsName(Ia5String::new("sampan")?)];
+        let names = vec![
+            GeneralName::UniformResourceIdentifier(self.uri.clone()),
+            GeneralName::DnsName(Ia5String::new("sampan")?),
+        ];
         Ok(vec![
             BasicConstraints { ca: false, path_len_constraint: None }.to_extension(&self.name, &[])?,
             KeyUsage(usages).to_extension(&self.name, &[])?,

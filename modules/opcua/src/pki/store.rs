@@ -99,7 +99,10 @@ impl Store {
         let unsaved = self.unsaved.borrow();
         let (name, Unsaved { error, .. }) = unsaved.first_key_value()?;
         let path = self.directory.join(name);
-        let message = format!("failed to save {}, so a restart forgets it: {error}; enlarge the volume", path.display());
+        let message = format!(
+            "failed to save {}, so a restart forgets it: {error}; enlarge the volume",
+            path.display()
+        );
         Some(Problem::new("StorageFull", Cause::Other, message))
     }
 

@@ -15,7 +15,10 @@ pub enum Trust {
     FirstUse,
     Fingerprint(String),
     /// One of these certificates, or one with this name that a CA among them has issued.
-    Certificates { trusted: Vec<Certificate>, name: String },
+    Certificates {
+        trusted: Vec<Certificate>,
+        name: String,
+    },
 }
 
 /// Why a certificate is refused, and the cure.
@@ -42,38 +45,54 @@ impl Trust {
     ) -> Result<Certificate, Untrusted> {
         let mut chain = Certificate::split_chain(chain).take(MAX_CHAIN).map(Certificate::parse);
         let leaf = chain.next().unwrap_or_else(|| Err("it is missing".into())).map_err(|error| {
-            Untrusted::Other(format!("the server's certificate cannot be used: {error}; give the server another"))
+            Untrusted::Other(format!(
+                "the server's certificate cannot be used: {error}; give the server another"
+            ))
         })?;
         let fingerprint = leaf.fingerprint();
         let cure = format!("if that is the server's, set remote_fingerprint = \"{fingerprint}\"");
         match self {
             Self::FirstUse => match pin() {
-                Ok(Some(pin)) if pin.fingerprint != fingerprint => {
-                    Err(Untrusted::Changed(format!("the certificate is not that of the first connection; {cure}")))
-                }
+                Ok(Some(pin)) if pin.fingerprint != fingerprint => Err(Untrusted::Changed(format!(
+                    "the certificate is not that of the first connection; {cure}"
+                ))),
                 Ok(_) => Ok(leaf),
-                Err(error) => Err(Untrusted::Changed(format!("the certificate cannot be checked: {error}; {cure}"))),
+                Err(error) => {
+                    Err(Untrusted::Changed(format!("the certificate cannot be checked: {error}; {cure}")))
+                }
             },
             Self::Fingerprint(expected) if *expected == fingerprint => Ok(leaf),
-            Self::Fingerprint(_) => Err(Untrusted::Other(format!("the certificate has another fingerprint; {cure}"))),
+            Self::Fingerprint(_) => {
+                Err(Untrusted::Other(format!("the certificate has another fingerprint; {cure}")))
+            }
             // Like a pin, a named certificate counts whatever its dates and names are.
             Self::Certificates { trusted, .. } if trusted.contains(&leaf) => Ok(leaf),
             Self::Certificates { trusted, name } => {
                 let sent: Vec<_> = chain.flatten().collect();
-                check_path(&leaf, &sent, trusted, unix).and_then(|()| check_name(&leaf, name)).map_err(Untrusted::Other)?;
+                check_path(&leaf, &sent, trusted, unix)
+                    .and_then(|()| check_name(&leaf, name))
+                    .map_err(Untrusted::Other)?;
                 Ok(leaf)
             }
         }
     }
 }
 
-fn check_path(leaf: &Certificate, sent: &[Certificate], trusted: &[Certificate], unix: Duration) -> Result<(), String> {
+fn check_path(
+    leaf: &Certificate,
+    sent: &[Certificate],
+    trusted: &[Certificate],
+    unix: Duration,
+) -> Result<(), String> {
     let mut subject = leaf;
     let mut is_current = leaf.is_valid_at(unix);
     for intermediates in 0..MAX_CHAIN {
         let issuers = trusted.iter().chain(sent).filter(|issuer| issuer.has_issued(subject, intermediates));
         // A renewed CA may stand beside its expired certificate.
-        let Some(issuer) = issuers.max_by_key(|issuer| (issuer.is_valid_at(unix), trusted.contains(issuer))) else { break };
+        let Some(issuer) = issuers.max_by_key(|issuer| (issuer.is_valid_at(unix), trusted.contains(issuer)))
+        else {
+            break;
+        };
         is_current &= issuer.is_valid_at(unix);
         if !trusted.contains(issuer) {
             subject = issuer;
@@ -99,7 +118,9 @@ fn check_name(leaf: &Certificate, name: &str) -> Result<(), String> {
         return Ok(());
     }
     names.truncate(MAX_NAMES);
-    Err(format!("the server's certificate is not for {name:?} but for {names:?}; set remote_name to one of these"))
+    Err(format!(
+        "the server's certificate is not for {name:?} but for {names:?}; set remote_name to one of these"
+    ))
 }
 
 #[cfg(test)]
@@ -115,7 +136,8 @@ mod tests {
     }
 
     fn check(trusted: &str, name: &str, sent: &[&str], unix: Duration) -> Result<(), String> {
-        let trust = Trust::Certificates { trusted: vec![certificate(&format!("{trusted}.pem"))], name: name.into() };
+        let trust =
+            Trust::Certificates { trusted: vec![certificate(&format!("{trusted}.pem"))], name: name.into() };
         trust.check(&chain(sent), || Ok(None), unix).map(drop).map_err(|error| format!("{error:?}"))
     }
 

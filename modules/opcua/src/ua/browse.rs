@@ -3,8 +3,8 @@
 use std::collections::{HashSet, VecDeque};
 
 use opcua_types::{
-    BrowseDescription, BrowseDirection, BrowseNextRequest, BrowseRequest, BrowseResultMask, ExpandedNodeId, NodeClass,
-    NodeId, ReferenceTypeId, StatusCode, ViewDescription,
+    BrowseDescription, BrowseDirection, BrowseNextRequest, BrowseRequest, BrowseResultMask, ExpandedNodeId,
+    NodeClass, NodeId, ReferenceTypeId, StatusCode, ViewDescription,
 };
 
 use super::reader::Reader;
@@ -100,7 +100,9 @@ impl Walk {
             };
             let ticket = session.connection.send(&request)?;
             let pages = results(&session.connection.response(ticket).await?, 1, page)?;
-            return Ok(Some(pages.into_iter().zip([parent]).flat_map(|(page, parent)| self.visit(parent, page)).collect()));
+            return Ok(Some(
+                pages.into_iter().zip([parent]).flat_map(|(page, parent)| self.visit(parent, page)).collect(),
+            ));
         }
         let count = self.queue.len().min(self.scope.batch_size).min(session.batches.browse.size());
         if count == 0 {
@@ -145,7 +147,9 @@ impl Walk {
 
     fn visit(&mut self, parent: Parent, page: Page) -> Vec<Found> {
         if page.status.is_bad() {
-            self.failure.get_or_insert_with(|| format!("failed to browse {}: {}", parent.id, status_name(page.status)));
+            self.failure.get_or_insert_with(|| {
+                format!("failed to browse {}: {}", parent.id, status_name(page.status))
+            });
         }
         // A server could hand out marks without end.
         self.pages += 1;
@@ -160,7 +164,11 @@ impl Walk {
                 break;
             }
             child.depth = parent.depth + 1;
-            child.path = if parent.depth == 0 { child.name.clone() } else { format!("{}/{}", parent.path, child.name) };
+            child.path = if parent.depth == 0 {
+                child.name.clone()
+            } else {
+                format!("{}/{}", parent.path, child.name)
+            };
             self.text_bytes += child.path.len() + child.id.to_string().len();
             self.visited.insert(child.id.clone());
             found.push(child);
@@ -211,7 +219,11 @@ mod tests {
             is_variable: false,
             is_property: false,
         };
-        Page { status: StatusCode::Good, mark: Vec::new(), children: ids.iter().map(child).map(Some).collect() }
+        Page {
+            status: StatusCode::Good,
+            mark: Vec::new(),
+            children: ids.iter().map(child).map(Some).collect(),
+        }
     }
 
     #[test]

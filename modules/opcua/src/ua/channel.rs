@@ -94,7 +94,13 @@ impl Channel {
     }
 
     /// Takes up a token that the server has issued. Further requests use it.
-    pub fn add_token(&mut self, channel: u32, id: u32, client_nonce: &[u8], server_nonce: &[u8]) -> Result<()> {
+    pub fn add_token(
+        &mut self,
+        channel: u32,
+        id: u32,
+        client_nonce: &[u8],
+        server_nonce: &[u8],
+    ) -> Result<()> {
         let mut keys = None;
         if let Some(Security { policy, .. }) = self.security {
             if server_nonce.len() < policy.nonce_bytes() {
@@ -139,7 +145,13 @@ impl Channel {
     }
 
     /// The chunks of a request of the type `MSG` or `CLO`, each of at most `chunk_bytes`.
-    pub fn seal(&mut self, kind: [u8; 3], request: u32, body: &[u8], chunk_bytes: usize) -> Result<Vec<Vec<u8>>> {
+    pub fn seal(
+        &mut self,
+        kind: [u8; 3],
+        request: u32,
+        body: &[u8],
+        chunk_bytes: usize,
+    ) -> Result<Vec<Vec<u8>>> {
         let mut chunks = Vec::new();
         let mut parts = body.chunks(body_bytes(chunk_bytes)).peekable();
         while let Some(part) = parts.next() {
@@ -323,7 +335,10 @@ mod tests {
         issue(&mut server, 2, [4, 3]);
         assert!(client.unseal(message(&mut server)).is_ok());
         server.tokens.pop_back();
-        assert_eq!(client.unseal(message(&mut server)), Err(Error::malformed("its security token is unknown")));
+        assert_eq!(
+            client.unseal(message(&mut server)),
+            Err(Error::malformed("its security token is unknown"))
+        );
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use opcua_types::{
-    BinaryEncodable, ByteString, ChannelSecurityToken, CloseSecureChannelRequest, DateTime, MessageInfo, NodeId,
-    OpenSecureChannelRequest, RequestHeader, SecurityTokenRequestType, StatusCode,
+    BinaryEncodable, ByteString, ChannelSecurityToken, CloseSecureChannelRequest, DateTime, MessageInfo,
+    NodeId, OpenSecureChannelRequest, RequestHeader, SecurityTokenRequestType, StatusCode,
 };
 
 use super::channel::{self, Channel, HEADER_BYTES, Part, Security};
@@ -112,7 +112,8 @@ impl Connection {
         let _version: u32 = reader.get()?;
         let chunk_bytes = reader.get::<u32>()? as usize;
         let _send_buffer: u32 = reader.get()?;
-        let mut limit = || reader.get::<u32>().map(|limit| if limit == 0 { usize::MAX } else { limit as usize });
+        let mut limit =
+            || reader.get::<u32>().map(|limit| if limit == 0 { usize::MAX } else { limit as usize });
         self.limits = Limits {
             chunk_bytes: chunk_bytes.clamp(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES),
             message_bytes: limit()?,
@@ -238,7 +239,8 @@ impl Connection {
             requested_lifetime: TOKEN_LIFETIME.as_millis() as u32,
         };
         self.socket.send(&self.channel.seal_opening(self.last_request, &encode(&request)?)?)?;
-        self.renewal = Renewal::Sent { request: self.last_request, nonce, deadline: Instant::now() + self.timeout };
+        self.renewal =
+            Renewal::Sent { request: self.last_request, nonce, deadline: Instant::now() + self.timeout };
         Ok(())
     }
 
@@ -296,7 +298,9 @@ fn take_chunk(received: &mut Vec<u8>) -> Result<Option<Vec<u8>>> {
     if ![b"ACK", b"ERR", b"OPN", b"MSG"].contains(&kind) {
         return Err(Error::malformed("it is not OPC UA"));
     }
-    let Some(size) = rest.first_chunk().map(|size| u32::from_le_bytes(*size) as usize) else { return Ok(None) };
+    let Some(size) = rest.first_chunk().map(|size| u32::from_le_bytes(*size) as usize) else {
+        return Ok(None);
+    };
     // Some servers round the agreed size up to 64 KiB.
     if size > MAX_CHUNK_BYTES + 1 {
         return Err(Error::Oversized);
@@ -345,7 +349,10 @@ mod tests {
             (&b"HTTP/1.1 400"[..], Error::malformed("it is not OPC UA")),
             (b"MSGF\0\0\0\0", Error::malformed("a chunk is shorter than its header")),
             (b"MSGF\xff\xff\xff\xff", Error::Oversized),
-            (b"ERRF\x12\0\0\0\0\0\x13\x80\x02\0\0\0no", Error::Ended(StatusCode::BadSecurityChecksFailed, "no".into())),
+            (
+                b"ERRF\x12\0\0\0\0\0\x13\x80\x02\0\0\0no",
+                Error::Ended(StatusCode::BadSecurityChecksFailed, "no".into()),
+            ),
         ] {
             assert_eq!(take_chunk(&mut bytes.to_vec()), Err(error));
         }

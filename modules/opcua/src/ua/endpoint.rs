@@ -47,7 +47,11 @@ pub enum Mode {
 #[derive(Clone, PartialEq)]
 pub enum Login {
     Anonymous,
-    Password { user: String, password: String, allows_plaintext: bool },
+    Password {
+        user: String,
+        password: String,
+        allows_plaintext: bool,
+    },
     /// `None` stands for the application's own certificate.
     Certificate(Option<Rc<Identity>>),
 }
@@ -87,7 +91,11 @@ impl Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { host, port, .. } = self;
-        if host.contains(':') { write!(formatter, "[{host}]:{port}") } else { write!(formatter, "{host}:{port}") }
+        if host.contains(':') {
+            write!(formatter, "[{host}]:{port}")
+        } else {
+            write!(formatter, "{host}:{port}")
+        }
     }
 }
 
@@ -116,19 +124,32 @@ impl Server {
 
     /// The most secure of these endpoints that the settings allow.
     pub(super) fn choose(&self, endpoints: &[EndpointDescription]) -> Result<Offer> {
-        let supported: Vec<_> = endpoints.iter().filter_map(|endpoint| Some((security(endpoint)?, endpoint))).collect();
-        let allowed = supported.iter().filter(|((policy, mode), _)| self.policies.contains(policy) && self.modes.contains(mode));
+        let supported: Vec<_> =
+            endpoints.iter().filter_map(|endpoint| Some((security(endpoint)?, endpoint))).collect();
+        let allowed = supported
+            .iter()
+            .filter(|((policy, mode), _)| self.policies.contains(policy) && self.modes.contains(mode));
         let allowed: Vec<_> = allowed.collect();
         if allowed.is_empty() {
-            let names = supported.iter().map(|((policy, mode), _)| format!("{} with {mode:?}", policy::name(*policy)));
+            let names = supported
+                .iter()
+                .map(|((policy, mode), _)| format!("{} with {mode:?}", policy::name(*policy)));
             let names: std::collections::BTreeSet<_> = names.collect();
-            let names = if names.is_empty() { "no supported policy".into() } else { Vec::from_iter(names).join(", ") };
-            return Err(Error::Refused(format!("the server offers {names}; set security_policy and security_mode to match")));
+            let names = if names.is_empty() {
+                "no supported policy".into()
+            } else {
+                Vec::from_iter(names).join(", ")
+            };
+            return Err(Error::Refused(format!(
+                "the server offers {names}; set security_policy and security_mode to match"
+            )));
         }
         let offers = allowed.iter().flat_map(|(security, endpoint)| self.offers(*security, endpoint));
         let Some(offer) = offers.max_by_key(|offer| (offer.strength(), offer.token_policy)) else {
             let method = format!("{:?}", self.login.token_type());
-            return Err(Error::Refused(format!("the server offers no login of the type {method}; set auth_method")));
+            return Err(Error::Refused(format!(
+                "the server offers no login of the type {method}; set auth_method"
+            )));
         };
         let is_plaintext = offer.token_policy.is_none() && offer.mode != Mode::SignAndEncrypt;
         if is_plaintext && matches!(self.login, Login::Password { allows_plaintext: false, .. }) {
@@ -225,7 +246,9 @@ mod tests {
         assert_eq!(parse("opc.tcp://PLC/a:b").unwrap(), "plc:4840");
         assert_eq!(parse("opc.tcp://[::1]").unwrap(), "[::1]:4840");
         assert_eq!(parse("opc.tcp://[::1]:5/x").unwrap(), "[::1]:5");
-        for url in ["http://plc", "opc.tcp://", "opc.tcp://plc:0", "opc.tcp://plc:99999", "opc.tcp://a:b@plc:1"] {
+        for url in
+            ["http://plc", "opc.tcp://", "opc.tcp://plc:0", "opc.tcp://plc:99999", "opc.tcp://a:b@plc:1"]
+        {
             assert_eq!(parse(url), None, "{url}");
         }
     }
@@ -240,7 +263,10 @@ mod tests {
         ];
         let mut server = server(Login::Anonymous);
         while let Some(strongest) = endpoints.last() {
-            assert_eq!(policy::uri(server.choose(&endpoints).unwrap().policy), strongest.security_policy_uri.as_ref());
+            assert_eq!(
+                policy::uri(server.choose(&endpoints).unwrap().policy),
+                strongest.security_policy_uri.as_ref()
+            );
             endpoints.pop();
         }
         server.modes = vec![Mode::Sign];

@@ -67,9 +67,14 @@ impl fmt::Display for Error {
     }
 }
 
+/// A status without the bits that tell of a limit, an overflow and the like.
+pub fn without_flags(status: StatusCode) -> StatusCode {
+    (status.bits() & 0xffff_0000).into()
+}
+
 /// The name of a status in the standard, or else its number.
 pub fn status_name(status: StatusCode) -> String {
-    match opcua_types::SubStatusCode::from_value(status.bits() & 0xffff_0000) {
+    match opcua_types::SubStatusCode::from_value(without_flags(status).bits()) {
         Some(known) => known.name().to_owned(),
         None => format!("0x{:X}", status.bits()),
     }

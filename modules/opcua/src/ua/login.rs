@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use opcua_types::{
     ActivateSessionRequest, AnonymousIdentityToken, ApplicationDescription, ApplicationType, ByteString,
-    CloseSessionRequest, CreateSessionRequest, EndpointDescription, ExtensionObject, GetEndpointsRequest, NodeId,
-    SignatureData, StatusCode, UAString, UserNameIdentityToken, X509IdentityToken,
+    CloseSessionRequest, CreateSessionRequest, EndpointDescription, ExtensionObject, GetEndpointsRequest,
+    NodeId, SignatureData, StatusCode, UAString, UserNameIdentityToken, X509IdentityToken,
 };
 
 use super::channel::Security;
@@ -121,10 +121,14 @@ impl Client {
                            to go on without security, set security_policy = \"None\"";
             return Err(Error::Refused(message.into()));
         }
-        let Some(policy) = offer.policy.or(offer.token_policy) else { return Ok(Target { offer, certificate: None }) };
+        let Some(policy) = offer.policy.or(offer.token_policy) else {
+            return Ok(Target { offer, certificate: None });
+        };
         let certificate = self.check(&offer.chain)?;
         if certificate.key_bits() < 2048 && !policy.is_deprecated() {
-            return Err(Error::Refused("the server's key has less than 2,048 bits; give it a new certificate".into()));
+            return Err(Error::Refused(
+                "the server's key has less than 2,048 bits; give it a new certificate".into(),
+            ));
         }
         Ok(Target { offer, certificate: Some(certificate) })
     }
@@ -145,7 +149,8 @@ impl Client {
 
     fn pin(&self, target: &Target) {
         if let Some(certificate) = &target.certificate {
-            let pin = Pin { fingerprint: certificate.fingerprint(), was_signed: target.offer.policy.is_some() };
+            let pin =
+                Pin { fingerprint: certificate.fingerprint(), was_signed: target.offer.policy.is_some() };
             self.store.set_pin(&self.server.endpoint.to_string(), pin);
         }
     }
@@ -177,7 +182,10 @@ impl Client {
             request_header: connection.header(),
             client_description: ApplicationDescription {
                 // Servers compare it with the certificate's.
-                application_uri: own.and_then(Certificate::application_uri).unwrap_or(PRODUCT_URI.into()).into(),
+                application_uri: own
+                    .and_then(Certificate::application_uri)
+                    .unwrap_or(PRODUCT_URI.into())
+                    .into(),
                 product_uri: PRODUCT_URI.into(),
                 application_name: "sampan".into(),
                 application_type: ApplicationType::Client,
@@ -205,7 +213,11 @@ impl Client {
         connection.authentication = authentication.clone();
         self.unclosed = Some(Handle { authentication, nonce: server_nonce });
         if let Some(Security { policy, local, remote, .. }) = &security {
-            policy.verify(remote.key(), &[local.certificate.der(), &nonce].concat(), signature.signature.as_ref())?;
+            policy.verify(
+                remote.key(),
+                &[local.certificate.der(), &nonce].concat(),
+                signature.signature.as_ref(),
+            )?;
             // Unlike that of the discovery, this list is signed.
             if self.server.choose(&endpoints).is_ok_and(|offer| offer.strength() > target.offer.strength()) {
                 self.close_on(connection).await;
@@ -283,7 +295,12 @@ fn sign(policy: Policy, identity: &Identity, challenge: &[u8]) -> Result<Signatu
     Ok(SignatureData { algorithm: policy.signature_uri().into(), signature })
 }
 
-fn password_token(target: &Target, user: &str, password: &str, nonce: &[u8]) -> Result<UserNameIdentityToken> {
+fn password_token(
+    target: &Target,
+    user: &str,
+    password: &str,
+    nonce: &[u8],
+) -> Result<UserNameIdentityToken> {
     let mut token = UserNameIdentityToken {
         policy_id: target.offer.token_id.clone(),
         user_name: user.into(),

@@ -18,9 +18,9 @@ mod value;
 
 pub use self::browse::{Found, MAX_VISITED, Scope, Walk};
 pub use self::endpoint::{Endpoint, Login, Mode, Server};
-pub use self::error::{Error, Result, status_name};
-pub use self::policy::{POLICIES, Policy};
+pub use self::error::{Error, Result, status_name, without_flags};
 pub use self::login::Client;
+pub use self::policy::{POLICIES, Policy};
 pub use self::session::Session;
 pub use self::socket::Socket;
 pub use self::subscription::{Notification, Subscription, milliseconds};

@@ -57,7 +57,8 @@ pub(super) fn from_uri(uri: &str) -> Option<Option<Policy>> {
 
 pub(super) fn random(length: usize) -> Result<Vec<u8>> {
     let mut bytes = vec![0; length];
-    getrandom::fill(&mut bytes).map_err(|error| Error::Broken(format!("failed to read random bytes: {error}")))?;
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Error::Broken(format!("failed to read random bytes: {error}")))?;
     Ok(bytes)
 }
 

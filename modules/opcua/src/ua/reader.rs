@@ -6,7 +6,8 @@
 use std::sync::LazyLock;
 
 use opcua_types::{
-    BinaryDecodable, Context, ContextOwned, DecodingOptions, NamespaceMap, NodeId, StatusCode, TypeLoaderCollection,
+    BinaryDecodable, Context, ContextOwned, DecodingOptions, NamespaceMap, NodeId, StatusCode,
+    TypeLoaderCollection,
 };
 
 use super::{Error, Result};
@@ -27,7 +28,7 @@ pub(super) struct Reader<'a> {
     depth: usize,
 }
 
-/// The library's limits. It has no loaders for extension objects, whose code would double the module's size.
+/// The library's limits. It has no loaders for extension objects, which keeps the decoders of all its types out of the module.
 pub(super) fn context() -> Context<'static> {
     static CONTEXT: LazyLock<ContextOwned> = LazyLock::new(|| {
         let options = DecodingOptions {
@@ -84,7 +85,11 @@ impl<'a> Reader<'a> {
         self.elements(length, element)
     }
 
-    pub fn elements<T>(&mut self, length: usize, mut element: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+    pub fn elements<T>(
+        &mut self,
+        length: usize,
+        mut element: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
         let left = self.elements_left.checked_sub(length);
         self.elements_left = left.ok_or(Error::Service(StatusCode::BadEncodingLimitsExceeded))?;
         (0..length).map(|_| element(self)).collect()

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use opcua_types::{
-    AttributeId, DataValue, NodeId, ReadRequest, ReadValueId, StatusCode, TimestampsToReturn, VariableId, Variant,
-    WriteRequest, WriteValue,
+    AttributeId, DataValue, NodeId, ReadRequest, ReadValueId, StatusCode, TimestampsToReturn, VariableId,
+    Variant, WriteRequest, WriteValue,
 };
 
 use super::connection::{Connection, Ticket};
@@ -35,6 +35,8 @@ pub(super) struct Batches {
     pub read: Batch,
     pub browse: Batch,
     pub monitor: Batch,
+    /// The notifications of one response.
+    pub publish: Batch,
 }
 
 pub(super) struct Batch(Cell<usize>);
@@ -92,7 +94,7 @@ impl Session {
             VariableId::Server_ServerCapabilities_OperationLimits_MaxMonitoredItemsPerCall,
         ];
         let samples = self.read(&limits.map(NodeId::from), AttributeId::Value).await?;
-        let Batches { read, browse, monitor } = &*self.batches;
+        let Batches { read, browse, monitor, .. } = &*self.batches;
         for (batch, sample) in [read, browse, monitor].into_iter().zip(samples) {
             if let Some(Scalar::Unsigned(limit @ 1..)) = sample.scalar() {
                 batch.limit(usize::try_from(*limit).unwrap_or(MAX_BATCH));
@@ -126,7 +128,9 @@ impl Session {
             match self.read_batch(batch, attribute).await {
                 Err(error) if self.batches.read.shrinks_after(&error, batch.len()) => {}
                 // One value that is too large must not keep the others from being read.
-                Err(error @ Error::Service(status)) if error.is_about_size() => return Ok(vec![Sample::bad(status)]),
+                Err(error @ Error::Service(status)) if error.is_about_size() => {
+                    return Ok(vec![Sample::bad(status)]);
+                }
                 result => return result,
             }
         }
@@ -165,7 +169,8 @@ impl Session {
             value: DataValue { value: Some(value), ..DataValue::null() },
             ..WriteValue::default()
         };
-        let request = WriteRequest { request_header: self.connection.header(), nodes_to_write: Some(vec![write]) };
+        let request =
+            WriteRequest { request_header: self.connection.header(), nodes_to_write: Some(vec![write]) };
         self.connection.send(&request)
     }
 

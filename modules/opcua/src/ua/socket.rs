@@ -59,7 +59,8 @@ impl Socket {
     pub async fn pause(&self, deadline: Instant) {
         self.wake_at.set(Some(deadline));
         let mut has_paused = false;
-        poll_fn(|_| if std::mem::replace(&mut has_paused, true) { Poll::Ready(()) } else { Poll::Pending }).await;
+        poll_fn(|_| if std::mem::replace(&mut has_paused, true) { Poll::Ready(()) } else { Poll::Pending })
+            .await;
     }
 
     pub fn close(&self) {
@@ -102,7 +103,12 @@ impl Socket {
         }
     }
 
-    async fn connect_to(&self, address: IpAddress, port: u16, deadline: Instant) -> std::result::Result<(), ErrorCode> {
+    async fn connect_to(
+        &self,
+        address: IpAddress,
+        port: u16,
+        deadline: Instant,
+    ) -> std::result::Result<(), ErrorCode> {
         let (family, address) = match address {
             IpAddress::Ipv4(address) => {
                 (IpAddressFamily::Ipv4, IpSocketAddress::Ipv4(Ipv4SocketAddress { port, address }))

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use opcua_types::{
-    AttributeId, CreateMonitoredItemsRequest, CreateSubscriptionRequest, MonitoredItemCreateRequest, MonitoringMode,
-    MonitoringParameters, ObjectId, PublishRequest, ReadValueId, RequestHeader, StatusCode,
+    AttributeId, CreateMonitoredItemsRequest, CreateSubscriptionRequest, MonitoredItemCreateRequest,
+    MonitoringMode, MonitoringParameters, ObjectId, PublishRequest, ReadValueId, RequestHeader, StatusCode,
     SubscriptionAcknowledgement, TimestampsToReturn, VariableId,
 };
 
@@ -13,7 +13,6 @@ use super::reader::Reader;
 use super::session::results;
 use super::{Error, Result, Sample, Session, Value, status_name};
 
-const MAX_NOTIFICATIONS: u32 = 1000;
 /// The standard asks for at least three keep-alives in a subscription's lifetime.
 const KEEP_ALIVES_IN_LIFETIME: u32 = 20;
 /// The handle of the item that follows the server's clock.
@@ -58,7 +57,7 @@ impl Subscription {
             requested_publishing_interval: milliseconds(interval),
             requested_lifetime_count: count.saturating_mul(KEEP_ALIVES_IN_LIFETIME),
             requested_max_keep_alive_count: count,
-            max_notifications_per_publish: MAX_NOTIFICATIONS,
+            max_notifications_per_publish: session.batches.publish.size() as u32,
             publishing_enabled: true,
             priority: 0,
         };
@@ -74,7 +73,15 @@ impl Subscription {
             .map_err(|_| Error::malformed("the publishing interval is no duration"))?;
         let now = Instant::now();
         let clock = Clock { changes: 0, last_change: now, longest_pause: Duration::ZERO };
-        Ok(Self { id, period: period.min(MAX_PERIOD), ticket: None, unacknowledged: None, waiting_since: None, last_response: now, clock })
+        Ok(Self {
+            id,
+            period: period.min(MAX_PERIOD),
+            ticket: None,
+            unacknowledged: None,
+            waiting_since: None,
+            last_response: now,
+            clock,
+        })
     }
 
     /// Creates monitored items, at most `batch_size` with one request, and returns the status of each.
@@ -100,7 +107,11 @@ impl Subscription {
         Ok(statuses)
     }
 
-    async fn monitor_batch(&self, session: &mut Session, items: &[MonitoredItemCreateRequest]) -> Result<Vec<StatusCode>> {
+    async fn monitor_batch(
+        &self,
+        session: &mut Session,
+        items: &[MonitoredItemCreateRequest],
+    ) -> Result<Vec<StatusCode>> {
         let request = CreateMonitoredItemsRequest {
             request_header: session.connection.header(),
             subscription_id: self.id,
@@ -121,7 +132,10 @@ impl Subscription {
     /// Adds the item for the server's clock. If the server refuses it, only its keep-alives are watched.
     pub async fn watch_clock(&mut self, session: &mut Session) -> Result<()> {
         let item = MonitoredItemCreateRequest {
-            item_to_monitor: ReadValueId::new(VariableId::Server_ServerStatus_CurrentTime.into(), AttributeId::Value),
+            item_to_monitor: ReadValueId::new(
+                VariableId::Server_ServerStatus_CurrentTime.into(),
+                AttributeId::Value,
+            ),
             monitoring_mode: MonitoringMode::Reporting,
             requested_parameters: MonitoringParameters {
                 client_handle: CLOCK,
@@ -139,6 +153,16 @@ impl Subscription {
 
     /// Waits for one turn of the loop, at most until the deadline, and returns the notifications that have arrived.
     pub async fn next(&mut self, session: &mut Session, deadline: Instant) -> Result<Vec<Notification>> {
+        let received = self.receive(session, deadline).await;
+        if let Err(error) = &received {
+            // Otherwise the first values of the next subscription would be too large again.
+            let batch = &session.batches.publish;
+            batch.shrinks_after(error, batch.size());
+        }
+        received
+    }
+
+    async fn receive(&mut self, session: &mut Session, deadline: Instant) -> Result<Vec<Notification>> {
         let ticket = match self.ticket {
             Some(ticket) => ticket,
             None => self.request(session)?,
@@ -171,10 +195,13 @@ impl Subscription {
     }
 
     fn request(&mut self, session: &mut Session) -> Result<Ticket> {
-        let acknowledge = |sequence_number| SubscriptionAcknowledgement { subscription_id: self.id, sequence_number };
+        let acknowledge =
+            |sequence_number| SubscriptionAcknowledgement { subscription_id: self.id, sequence_number };
         let request = PublishRequest {
             request_header: RequestHeader { timeout_hint: 0, ..session.connection.header() },
-            subscription_acknowledgements: Some(self.unacknowledged.take().map(acknowledge).into_iter().collect()),
+            subscription_acknowledgements: Some(
+                self.unacknowledged.take().map(acknowledge).into_iter().collect(),
+            ),
         };
         Ok(*self.ticket.insert(session.connection.send(&request)?))
     }
@@ -228,10 +255,13 @@ fn notifications(kind: Option<u32>, reader: &mut Reader<'_>) -> Result<Vec<Notif
     const STATUS: u32 = ObjectId::StatusChangeNotification_Encoding_DefaultBinary as u32;
     match kind {
         Some(CHANGES) => reader.array(|reader| Ok(Notification::Change(reader.get()?, reader.sample()?))),
-        Some(EVENTS) => reader.array(|reader| Ok(Notification::Event(reader.get()?, reader.array(Reader::value)?))),
-        Some(STATUS) => {
-            Err(Error::Broken(format!("the server has ended the subscription with {}", status_name(reader.get()?))))
+        Some(EVENTS) => {
+            reader.array(|reader| Ok(Notification::Event(reader.get()?, reader.array(Reader::value)?)))
         }
+        Some(STATUS) => Err(Error::Broken(format!(
+            "the server has ended the subscription with {}",
+            status_name(reader.get()?)
+        ))),
         _ => Ok(Vec::new()),
     }
 }

@@ -110,8 +110,10 @@ impl Reader<'_> {
             }
             return Ok(Value::default());
         }
-        let kind = Type::try_from(u32::from(number)).map_err(|_| Error::malformed("a value has an unknown type"))?;
-        let content = if mask & IS_ARRAY == 0 { Content::Scalar(self.scalar(kind)?) } else { self.list(kind, mask)? };
+        let kind =
+            Type::try_from(u32::from(number)).map_err(|_| Error::malformed("a value has an unknown type"))?;
+        let content =
+            if mask & IS_ARRAY == 0 { Content::Scalar(self.scalar(kind)?) } else { self.list(kind, mask)? };
         Ok(Value { kind: Some(kind), content })
     }
 
