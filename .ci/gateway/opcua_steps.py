@@ -304,7 +304,9 @@ def thousands_of_nodes_fit_into_the_memory(lab: Lab) -> None:
         keys = 'browse.paths = [{ pattern = "Added/*" }]' + ('\ninterval = "1h"' if kind == "opcua" else "")
         add_input(lab, kind, kind, lab.plc.port, keys)
     lab.apply_map()
-    until("all values", lambda: all(len(lab.received(f"{kind}/readings")) >= 3000 for kind in ("opcua", "opcua_listener")), 300, 1)
+    until(
+        "all values", lambda: all(len(lab.received(f"{kind}/readings")) >= 3000 for kind in ("opcua", "opcua_listener")), 300, 1
+    )
     assert lab.restarts() == 0
     print(f"        {lab.memory():.1f} MiB with 3,000 polled and 3,000 subscribed nodes")
 

@@ -58,7 +58,9 @@ impl Store {
             Some(file) => file,
             None => {
                 log::info!("generating the client's key and certificate");
-                Identity::generate().map_err(|error| format!("failed to generate it: {error}"))?.into_bytes()
+                let new = Identity::generate().map_err(|error| format!("failed to generate it: {error}"))?;
+                // A command in the same container may have been quicker, and both must use the same one.
+                self.read(IDENTITY)?.unwrap_or(new.into_bytes())
             }
         };
         let certificate = Certificate::parse_file(&file)?.into_iter().next().ok_or("it is empty")?;
