@@ -33,6 +33,8 @@ for guest in "${@%/Cargo.toml}"; do
       CFLAGS_wasm32_wasip2="--target=wasm32-wasi -isystem ${WASI_HEADERS:-/usr/include/wasm32-wasi} -Oz -finline-hint-functions
         -mbulk-memory -msign-ext -mnontrapping-fptoint -include $PWD/js/stack.h -DSTACK_H=$(cksum <js/stack.h | tr ' ' _)" \
       RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=196608" build js wasm32-wasip2 js ;;
+    # The linker otherwise pads each address, which would take the module beyond the size of a built-in image.
+    opcua) RUSTFLAGS="$RUSTFLAGS -C link-arg=--compress-relocations" build opcua wasm32-wasip2 opcua ;;
     *) build "$guest" wasm32-wasip2 "$guest" ;;
   esac
   [ "$guest" != testguest ] || build testguest wasm32-wasip1 testguest-core

@@ -1,7 +1,7 @@
 //! The loop: it follows the map, advances each input's task, and passes messages between the tasks and the broker.
 //! Nothing in it waits for one server.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -42,7 +42,7 @@ struct Gateway {
     /// The inputs that wait for the sessions of their predecessors to be closed.
     waiting: Vec<Input>,
     /// The last state by topic. It outlasts an edit, so that the pod stays ready while an input connects again.
-    states: BTreeMap<String, State>,
+    states: HashMap<String, State>,
     seen: Seen,
     reporter: Reporter,
 }
@@ -61,7 +61,7 @@ pub fn run() -> Result<(), String> {
         tasks: Vec::new(),
         leaving: Vec::new(),
         waiting: Vec::new(),
-        states: BTreeMap::new(),
+        states: HashMap::new(),
         seen: Seen::default(),
         reporter: Reporter::default(),
     };
@@ -128,9 +128,16 @@ impl Gateway {
         {
             log::error!("{error}");
         }
-        let topics: BTreeSet<_> = inputs.iter().map(|input| input.topic.clone()).collect();
-        let writable = inputs.iter().filter(|input| input.writable().next().is_some());
-        self.broker.subscribe(writable.map(|input| input.topic.as_str()).collect::<BTreeSet<_>>());
+        let mut topics = BTreeSet::new();
+        let mut writable = BTreeSet::new();
+        for input in &inputs {
+            topics.insert(input.topic.clone());
+            if input.writable().next().is_some() {
+                writable.insert(input.topic.clone());
+            }
+        }
+
+        self.broker.subscribe(writable.iter().map(String::as_str));
         self.broker.set_devices(&topics, BTreeSet::new());
         self.states.retain(|topic, _| topics.contains(topic));
         for task in std::mem::take(&mut self.tasks) {

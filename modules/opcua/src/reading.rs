@@ -74,10 +74,9 @@ pub fn of_event(input: &Input, events: &Events, values: &[Value], now: Duration)
             _ => {}
         }
     }
-    let tags = Tags::from([
-        ("node_id".into(), events.notifier.text.trim_start_matches("ns=0;").into()),
-        ("source".into(), input.server.endpoint.url.clone()),
-    ]);
+    let mut tags = Tags::new();
+    tags.insert("node_id".into(), events.notifier.text.trim_start_matches("ns=0;").into());
+    tags.insert("source".into(), input.server.endpoint.url.clone());
     finish(input, Series { measurement: "opcua_event".into(), tags }, fields, &times)
 }
 

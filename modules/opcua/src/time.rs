@@ -1,42 +1,30 @@
 //! OPC UA's times, which count 100 ns since the year 1601, and the layouts in which Telegraf writes them. Pure.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
+use chrono::{Datelike as _, NaiveDateTime, Timelike as _};
 use opcua_types::DateTime;
 
 const TICKS_BEFORE_1970: i64 = 11_644_473_600 * 10_000_000;
-/// The parts of Go's layouts, each before its own beginnings, as chrono names them. All times are in UTC.
-const PARTS: [(&str, &str); 29] = [
-    ("January", "%B"),
-    ("Jan", "%b"),
-    ("Monday", "%A"),
-    ("Mon", "%a"),
-    ("MST", "UTC"),
-    ("2006", "%Y"),
-    ("002", "%j"),
-    ("01", "%m"),
-    ("02", "%d"),
-    ("03", "%I"),
-    ("04", "%M"),
-    ("05", "%S"),
-    ("06", "%y"),
-    ("15", "%H"),
-    ("_2006", "_%Y"),
-    ("_2", "%e"),
-    ("1", "%-m"),
-    ("2", "%-d"),
-    ("3", "%-I"),
-    ("4", "%-M"),
-    ("5", "%-S"),
-    ("PM", "%p"),
-    ("pm", "%P"),
-    ("-07:00", "+00:00"),
-    ("-0700", "+0000"),
-    ("-07", "+00"),
-    ("Z07:00", "Z"),
-    ("Z0700", "Z"),
-    ("Z07", "Z"),
+const MONTHS: [&str; 12] = [
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
+];
+const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
+/// The parts of Go's layouts, each before its own beginnings.
+const PARTS: [&str; 29] = [
+    "January", "Jan", "Monday", "Mon", "MST", "2006", "002", "01", "02", "03", "04", "05", "06", "15",
+    "_2006", "_2", "1", "2", "3", "4", "5", "PM", "pm", "-07:00", "-0700", "-07", "Z07:00", "Z0700", "Z07",
 ];
 
 /// The time since 1970. Servers send the smallest or the largest time when they have none.
@@ -53,9 +41,8 @@ pub fn format(ticks: i64, mut layout: &str) -> String {
     let time = DateTime::from(ticks.clamp(0, DateTime::endtimes_ticks())).as_chrono();
     let mut text = String::new();
     while !layout.is_empty() {
-        let part = PARTS.iter().find_map(|(part, format)| Some((layout.strip_prefix(part)?, format)));
-        if let Some((rest, format)) = part {
-            _ = write!(text, "{}", time.format(format));
+        if let Some((part, rest)) = PARTS.iter().find_map(|part| Some((part, layout.strip_prefix(part)?))) {
+            text.push_str(&expand(part, &time.naive_utc()));
             layout = rest;
         } else if let Some((rest, digits)) = fraction(layout, time.timestamp_subsec_nanos()) {
             text.push_str(&digits);
@@ -67,6 +54,37 @@ pub fn format(ticks: i64, mut layout: &str) -> String {
         }
     }
     text
+}
+
+/// What a part of a layout stands for. All times are in UTC.
+fn expand(part: &str, time: &NaiveDateTime) -> String {
+    let name = |names: &[&str], index: u32| {
+        let name = names.get(index as usize).copied().unwrap_or_default();
+        // The short forms have three letters.
+        name.get(..if part.len() == 3 { 3 } else { name.len() }).unwrap_or(name).to_owned()
+    };
+    let (is_afternoon, hour) = time.hour12();
+    let number = match part {
+        "January" | "Jan" => return name(&MONTHS, time.month0()),
+        "Monday" | "Mon" => return name(&WEEKDAYS, time.weekday().num_days_from_monday()),
+        "MST" => return "UTC".into(),
+        "PM" => return if is_afternoon { "PM" } else { "AM" }.into(),
+        "pm" => return if is_afternoon { "pm" } else { "am" }.into(),
+        "-07:00" | "-0700" | "-07" => return part.replace("-07", "+00"),
+        "_2006" => return format!("_{}", time.year()),
+        "_2" => return format!("{:2}", time.day()),
+        "2006" => time.year() as u32,
+        "06" => time.year() as u32 % 100,
+        "01" | "1" => time.month(),
+        "02" | "2" => time.day(),
+        "002" => time.ordinal(),
+        "15" => time.hour(),
+        "03" | "3" => hour,
+        "04" | "4" => time.minute(),
+        "05" | "5" => time.second(),
+        _ => return "Z".into(),
+    };
+    format!("{number:0width$}", width = part.len())
 }
 
 /// If the layout begins with a fraction such as `.000` or `.999`: the rest of it, and that fraction of the second.

@@ -6,7 +6,7 @@ mod poll;
 mod write;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -75,11 +75,11 @@ struct Work<'a> {
     /// The nodes that browsing has found.
     discovered: Vec<Node>,
     /// Why values are missing, by what they are of.
-    errors: BTreeMap<Subject, String>,
+    errors: HashMap<Subject, String>,
     has_new_errors: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Subject {
     /// The index among the map's nodes and then the discovered ones.
     Node(usize),
@@ -177,7 +177,8 @@ impl Mailbox {
             Error::Refused(_) => self.watch.refused(now, &error),
             _ => self.watch.failed(now, &error),
         }
-        let errors = [(input.server.endpoint.to_string(), error.to_string())].into();
+        let mut errors = BTreeMap::new();
+        errors.insert(input.server.endpoint.to_string(), error.to_string());
         self.set_health(Health { state: State::Unreachable, errors });
         self.error = Some(error);
     }
@@ -253,14 +254,8 @@ async fn work(
     mailbox: &RefCell<Mailbox>,
     outlet: &Outlet,
 ) -> Result<Infallible> {
-    let mut work = Work {
-        input,
-        mailbox,
-        outlet,
-        discovered: Vec::new(),
-        errors: BTreeMap::new(),
-        has_new_errors: true,
-    };
+    let mut work =
+        Work { input, mailbox, outlet, discovered: Vec::new(), errors: HashMap::new(), has_new_errors: true };
     session.prepare().await?;
     {
         let mut mailbox = mailbox.borrow_mut();
@@ -323,9 +318,11 @@ impl Work<'_> {
         } else {
             State::Failed
         };
-        let errors =
-            self.errors.iter().filter_map(|(subject, error)| Some((self.describe(*subject)?, error.clone())));
-        self.mailbox.borrow_mut().set_health(Health { state, errors: errors.collect() });
+        let mut errors = BTreeMap::new();
+        for (subject, error) in &self.errors {
+            errors.extend(self.describe(*subject).map(|what| (what, error.clone())));
+        }
+        self.mailbox.borrow_mut().set_health(Health { state, errors });
     }
 
     fn describe(&self, subject: Subject) -> Option<String> {

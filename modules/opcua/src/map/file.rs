@@ -1,6 +1,6 @@
 //! Whole files: their inputs, and the inputs' topics.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::HashSet;
 
 use sampan_telegraf::config::{self, Budget, Files, Result, Section, Variables};
 use sampan_telegraf::topic_level;
@@ -61,16 +61,13 @@ pub fn parse(
 
 /// Names each input by its name, and by its server too where that is ambiguous.
 fn assign_topics(inputs: &mut [Input], warnings: &mut Vec<String>) {
-    let mut servers = BTreeMap::<_, BTreeSet<_>>::new();
-    for input in &*inputs {
-        servers.entry(input.name.clone()).or_default().insert(input.server.endpoint.to_string());
-    }
-    for input in inputs {
+    let servers: Vec<_> =
+        inputs.iter().map(|input| (input.name.clone(), input.server.endpoint.to_string())).collect();
+    for (input, (_, server)) in inputs.iter_mut().zip(&servers) {
         input.topic = topic_level(&input.name);
-        if servers.get(&input.name).is_some_and(|all| all.len() > 1) {
-            let server = input.server.endpoint.to_string();
-            input.topic = format!("{}@{}", input.topic, topic_level(&server));
-            input.style.endpoint_tag = Some(server);
+        if servers.iter().any(|(name, other)| *name == input.name && other != server) {
+            input.topic = format!("{}@{}", input.topic, topic_level(server));
+            input.style.endpoint_tag = Some(server.clone());
             warnings.push(format!(
                 "several servers have an input named {:?}: one is {} in topics",
                 input.name, input.topic
@@ -81,7 +78,7 @@ fn assign_topics(inputs: &mut [Input], warnings: &mut Vec<String>) {
 
 /// A command's topic must name one node.
 fn check_writable<'a, 'b: 'a>(inputs: impl Iterator<Item = (&'a Input, &'a Section<'b>)>) -> Result<()> {
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     for (input, section) in inputs {
         for node in input.writable() {
             if !seen.insert((&input.topic, &node.name)) {

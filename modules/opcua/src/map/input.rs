@@ -1,6 +1,6 @@
 //! One input: how it gets its values, and how they become readings.
 
-use std::collections::BTreeSet;
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -188,7 +188,8 @@ fn nodes(
         group.finish()?;
     }
     let mut nodes = Vec::new();
-    let mut seen = BTreeSet::new();
+    // The nodes by their names and IDs.
+    let mut seen = HashMap::<_, Vec<_>>::new();
     for (group, members) in lists {
         for member in members {
             if kind == Kind::Poller {
@@ -196,11 +197,13 @@ fn nodes(
             }
             loader.ignore(&member, &["data_type", "description"], "");
             let node = node::read(&member, &group)?;
-            if !seen.insert((node.name.clone(), node.address.text.clone(), node.series.clone())) {
+            let namesakes = seen.entry((node.name.clone(), node.address.text.clone())).or_default();
+            if namesakes.contains(&node.series) {
                 return Err(
                     member.about("name", &format!("{:?} is repeated with the same ID and tags", node.name))
                 );
             }
+            namesakes.push(node.series.clone());
             loader.budget.spend_on_tags(&style.filter.modify(&node.series).tags)?;
             nodes.push(node);
         }

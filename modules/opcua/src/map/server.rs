@@ -1,7 +1,7 @@
 //! An input's keys for its connection, and the files of certificates and keys that they name.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Read as _;
@@ -23,7 +23,7 @@ const MODES: [(&str, Mode); 3] =
 #[derive(Default)]
 pub struct NamedFiles {
     hasher: RandomState,
-    hashes: RefCell<BTreeMap<String, u64>>,
+    hashes: RefCell<HashMap<String, u64>>,
 }
 
 #[derive(Clone, Copy, PartialEq)]

@@ -19,7 +19,7 @@ use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, SubjectAltName};
 /// The largest key that a security policy allows.
 const MAX_KEY_BITS: usize = 4096;
 /// The tag of a sequence, with which each DER file begins.
-const SEQUENCE: u8 = 0x30;
+pub(super) const SEQUENCE: u8 = 0x30;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Certificate(Rc<Parts>);
@@ -156,7 +156,7 @@ impl Certificate {
             && subject.is_signed_by(self.key())
     }
 
-    fn is_signed_by(&self, key: &PublicKey) -> bool {
+    pub(super) fn is_signed_by(&self, key: &PublicKey) -> bool {
         let Some(signed) = AnyRef::from_der(self.der()).ok().and_then(|whole| first_element(whole.value()))
         else {
             return false;

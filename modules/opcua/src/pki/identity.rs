@@ -1,47 +1,44 @@
 //! A certificate with its private key: read from files, or generated.
 
 use std::error::Error;
-use std::str::FromStr as _;
 
 use getrandom::SysRng;
 use rsa::PrivateKey;
-use rsa::pkcs1::DecodeRsaPrivateKey as _;
-use rsa::pkcs1v15::{Signature, SigningKey};
-use rsa::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _};
+use rsa::pkcs1::{DecodeRsaPrivateKey as _, EncodeRsaPrivateKey as _, EncodeRsaPublicKey as _};
+use rsa::pkcs8::DecodePrivateKey as _;
+use sha1::{Digest as _, Sha1};
 use sha2::Sha256;
-use x509_cert::TbsCertificate;
-use x509_cert::builder::profile::BuilderProfile;
-use x509_cert::builder::{Builder as _, CertificateBuilder};
-use x509_cert::der::asn1::Ia5String;
-use x509_cert::der::oid::db::rfc5280::{ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH};
-use x509_cert::der::{DateTime, Encode as _};
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{
-    AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage, KeyUsages, SubjectAltName,
-    SubjectKeyIdentifier,
-};
-use x509_cert::ext::{Extension, ToExtension as _};
-use x509_cert::name::Name;
-use x509_cert::serial_number::SerialNumber;
-use x509_cert::spki::{SubjectPublicKeyInfoOwned, SubjectPublicKeyInfoRef};
-use x509_cert::time::Validity;
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::oid::db::{rfc4519, rfc5280, rfc5912};
 
 use super::Certificate;
-use super::certificate::{pem, pem_blocks};
+use super::certificate::{SEQUENCE, pem, pem_blocks};
 
 /// The size that every security policy takes.
 const KEY_BITS: usize = 2048;
+
+// The tags of DER, and the elements that never differ.
+const INTEGER: u8 = 0x02;
+const BIT_STRING: u8 = 0x03;
+const OCTET_STRING: u8 = 0x04;
+const OBJECT_IDENTIFIER: u8 = 0x06;
+const UTF8_STRING: u8 = 0x0c;
+const UTC_TIME: u8 = 0x17;
+const SET: u8 = 0x31;
+const KEY_IDENTIFIER: u8 = 0x80;
+const DNS_NAME: u8 = 0x82;
+const URI: u8 = 0x86;
+const EXTENSIONS: u8 = 0xa3;
+const NULL: &[u8] = &[0x05, 0];
+const CRITICAL: &[u8] = &[0x01, 1, 0xff];
+const VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
+/// Digital signature, non-repudiation, key and data encipherment, and the signing of certificates.
+const KEY_USAGES: &[u8] = &[BIT_STRING, 2, 2, 0xf4];
 
 #[derive(PartialEq)]
 pub struct Identity {
     pub certificate: Certificate,
     pub key: PrivateKey,
-}
-
-/// A self-signed certificate of an application, as part 6 of the standard describes it in section 6.2.2.
-struct Application {
-    name: Name,
-    uri: Ia5String,
 }
 
 impl Identity {
@@ -63,56 +60,81 @@ impl Identity {
     }
 }
 
+/// An application's certificate as part 6 of the standard describes it in section 6.2.2, followed by its key.
+///
+/// It is encoded here, because the builder of `x509-cert` would add a tenth to the module's size.
 fn self_signed(key: &PrivateKey) -> Result<String, Box<dyn Error>> {
     let number = getrandom::u64()?;
-    let application = Application {
-        name: Name::from_str(&format!("CN=sampan-opcua-{:08x},O=sampan", number as u32))?,
-        uri: Ia5String::new(&format!("urn:sampan:opcua:{number:016x}"))?,
-    };
-    // The dates are fixed, because the clocks of gateways and controllers are often not set.
-    let validity = Validity::new(
-        DateTime::new(2000, 1, 1, 0, 0, 0)?.into(),
-        DateTime::new(2049, 12, 31, 0, 0, 0)?.into(),
-    );
-    let public = SubjectPublicKeyInfoOwned::from_key(&key.to_public_key())?;
-    let builder = CertificateBuilder::new(application, SerialNumber::from(number), validity, public)?;
-    let certificate = builder.build::<_, Signature>(&SigningKey::<Sha256>::new(key.clone()))?;
-    Ok(pem("CERTIFICATE", &certificate.to_der()?) + &pem("PRIVATE KEY", key.to_pkcs8_der()?.as_bytes()))
+    let name = sequence(&[
+        &attribute(rfc4519::O, "sampan"),
+        &attribute(rfc4519::CN, &format!("sampan-opcua-{:08x}", number as u32)),
+    ]);
+    let algorithm = sequence(&[&identifier(rfc5912::SHA_256_WITH_RSA_ENCRYPTION), NULL]);
+    let public_key = key.to_public_key().to_pkcs1_der()?;
+    let signed = sequence(&[
+        VERSION_3,
+        // The first byte keeps the serial number positive.
+        &element(INTEGER, &[&[1], &number.to_be_bytes()]),
+        &algorithm,
+        &name,
+        // The dates are fixed, because the clocks of gateways and controllers are often not set.
+        &sequence(&[&element(UTC_TIME, &[b"000101000000Z"]), &element(UTC_TIME, &[b"491231000000Z"])]),
+        &name,
+        &sequence(&[&sequence(&[&identifier(rfc5912::RSA_ENCRYPTION), NULL]), &bits(public_key.as_bytes())]),
+        &extensions(&format!("urn:sampan:opcua:{number:016x}"), &Sha1::digest(public_key.as_bytes())),
+    ]);
+    let certificate = sequence(&[&signed, &algorithm, &bits(&key.pkcs1v15_sign::<Sha256>(&signed)?)]);
+    Ok(pem("CERTIFICATE", &certificate) + &pem("RSA PRIVATE KEY", key.to_pkcs1_der()?.as_bytes()))
 }
 
-impl BuilderProfile for Application {
-    fn get_issuer(&self, subject: &Name) -> Name {
-        subject.clone()
-    }
+fn extensions(uri: &str, key_hash: &[u8]) -> Vec<u8> {
+    let extension =
+        |id, flag: &[u8], value: &[u8]| sequence(&[&identifier(id), flag, &element(OCTET_STRING, &[value])]);
+    let purposes =
+        sequence(&[&identifier(rfc5280::ID_KP_CLIENT_AUTH), &identifier(rfc5280::ID_KP_SERVER_AUTH)]);
+    let names = sequence(&[&element(URI, &[uri.as_bytes()]), &element(DNS_NAME, &[b"sampan"])]);
+    let list = sequence(&[
+        // Without content, it says that this is no CA.
+        &extension(rfc5280::ID_CE_BASIC_CONSTRAINTS, CRITICAL, &sequence(&[])),
+        &extension(rfc5280::ID_CE_KEY_USAGE, CRITICAL, KEY_USAGES),
+        &extension(rfc5280::ID_CE_EXT_KEY_USAGE, &[], &purposes),
+        &extension(rfc5280::ID_CE_SUBJECT_ALT_NAME, &[], &names),
+        &extension(rfc5280::ID_CE_SUBJECT_KEY_IDENTIFIER, &[], &element(OCTET_STRING, &[key_hash])),
+        &extension(
+            rfc5280::ID_CE_AUTHORITY_KEY_IDENTIFIER,
+            &[],
+            &sequence(&[&element(KEY_IDENTIFIER, &[key_hash])]),
+        ),
+    ]);
+    element(EXTENSIONS, &[&list])
+}
 
-    fn get_subject(&self) -> Name {
-        self.name.clone()
-    }
+/// An element of DER with less than 64 KiB of content.
+fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let content = parts.concat();
+    let mut encoded = match (content.len() as u16).to_be_bytes() {
+        [0, low @ ..0x80] => vec![tag, low],
+        [0, low] => vec![tag, 0x81, low],
+        [high, low] => vec![tag, 0x82, high, low],
+    };
+    encoded.extend(content);
+    encoded
+}
 
-    fn build_extensions(
-        &self,
-        key: SubjectPublicKeyInfoRef<'_>,
-        issuer_key: SubjectPublicKeyInfoRef<'_>,
-        _certificate: &TbsCertificate,
-    ) -> x509_cert::builder::Result<Vec<Extension>> {
-        let usages = KeyUsages::DigitalSignature
-            | KeyUsages::NonRepudiation
-            | KeyUsages::KeyEncipherment
-            | KeyUsages::DataEncipherment
-            | KeyUsages::KeyCertSign;
-        let names = vec![
-            GeneralName::UniformResourceIdentifier(self.uri.clone()),
-            GeneralName::DnsName(Ia5String::new("sampan")?),
-        ];
-        Ok(vec![
-            BasicConstraints { ca: false, path_len_constraint: None }.to_extension(&self.name, &[])?,
-            KeyUsage(usages).to_extension(&self.name, &[])?,
-            ExtendedKeyUsage(vec![ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH]).to_extension(&self.name, &[])?,
-            SubjectAltName(names).to_extension(&self.name, &[])?,
-            SubjectKeyIdentifier::try_from(key)?.to_extension(&self.name, &[])?,
-            AuthorityKeyIdentifier::try_from(issuer_key)?.to_extension(&self.name, &[])?,
-        ])
-    }
+fn sequence(parts: &[&[u8]]) -> Vec<u8> {
+    element(SEQUENCE, parts)
+}
+
+fn identifier(id: ObjectIdentifier) -> Vec<u8> {
+    element(OBJECT_IDENTIFIER, &[id.as_bytes()])
+}
+
+fn bits(bytes: &[u8]) -> Vec<u8> {
+    element(BIT_STRING, &[&[0], bytes])
+}
+
+fn attribute(id: ObjectIdentifier, text: &str) -> Vec<u8> {
+    element(SET, &[&sequence(&[&identifier(id), &element(UTF8_STRING, &[text.as_bytes()])])])
 }
 
 #[cfg(test)]
@@ -128,6 +150,7 @@ mod tests {
         let generated = Certificate::parse_file(text.as_bytes()).unwrap().remove(0);
         assert!(generated.application_uri().unwrap().starts_with("urn:sampan:opcua:"));
         assert!(generated.is_valid_at(Duration::from_hours(24 * 366 * 30)));
+        assert!(generated.is_signed_by(generated.key()));
         assert!(Identity::new(generated, text.as_bytes()).is_ok());
     }
 

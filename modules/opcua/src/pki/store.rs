@@ -3,7 +3,7 @@
 //! What cannot be saved, as on a full volume, still counts for this run, is a problem, and is tried again.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -19,7 +19,7 @@ pub struct Store {
     directory: PathBuf,
     identity: RefCell<Option<Rc<Identity>>>,
     /// By the names of their files.
-    unsaved: RefCell<BTreeMap<String, Unsaved>>,
+    unsaved: RefCell<HashMap<String, Unsaved>>,
 }
 
 struct Unsaved {
@@ -99,7 +99,7 @@ impl Store {
             self.write(&name, content);
         }
         let unsaved = self.unsaved.borrow();
-        let (name, Unsaved { error, .. }) = unsaved.first_key_value()?;
+        let (name, Unsaved { error, .. }) = unsaved.iter().min_by_key(|(name, _)| *name)?;
         let path = self.directory.join(name);
         let message = format!(
             "failed to save {}, so a restart forgets it: {error}; enlarge the volume",

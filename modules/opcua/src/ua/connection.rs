@@ -2,7 +2,7 @@
 //!
 //! A call may be cancelled at any `await`, after which the connection is still usable.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ pub(super) struct Connection {
     limits: Limits,
     last_request: u32,
     /// The requests whose responses are wanted, with those that have arrived.
-    pending: BTreeMap<u32, Option<Result<Vec<u8>>>>,
+    pending: HashMap<u32, Option<Result<Vec<u8>>>>,
     received: Vec<u8>,
     /// The chunks so far of a response.
     partial: Option<Part>,
@@ -74,7 +74,7 @@ impl Connection {
             authentication: NodeId::null(),
             limits: Limits { chunk_bytes: MIN_CHUNK_BYTES, message_bytes: 0, chunks: 0 },
             last_request: 0,
-            pending: BTreeMap::new(),
+            pending: HashMap::new(),
             received: Vec::new(),
             partial: None,
             renewal: Renewal::Due(Instant::now()),

@@ -131,10 +131,10 @@ impl Server {
             .filter(|((policy, mode), _)| self.policies.contains(policy) && self.modes.contains(mode));
         let allowed: Vec<_> = allowed.collect();
         if allowed.is_empty() {
-            let names = supported
-                .iter()
-                .map(|((policy, mode), _)| format!("{} with {mode:?}", policy::name(*policy)));
-            let names: std::collections::BTreeSet<_> = names.collect();
+            let mut names = std::collections::BTreeSet::new();
+            for ((policy, mode), _) in &supported {
+                names.insert(format!("{} with {mode:?}", policy::name(*policy)));
+            }
             let names = if names.is_empty() {
                 "no supported policy".into()
             } else {
