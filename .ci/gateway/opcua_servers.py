@@ -89,6 +89,8 @@ class Controller:
         server = self.server = Server(user_manager=self)
         CONTROLLERS[server.iserver] = self
         await server.init()
+        # On a busy machine, a login can take longer than this limit.
+        server.iserver.max_pending_activation_seconds = 0
         server.set_endpoint(f"opc.tcp://controller.invalid:{self.port}")
         server.socket_address = ("127.0.0.1", self.port)
         server.set_match_discovery_endpoint_url(False)

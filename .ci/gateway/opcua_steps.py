@@ -340,8 +340,8 @@ FAULTS = [
 
 def main(sampan: str, kubectl: str, part: str = "") -> None:
     isolate_if_possible()
-    logging.getLogger("asyncua").setLevel(logging.CRITICAL)
     with Lab(sampan, kubectl) as lab:
+        logging.basicConfig(filename=lab.work / "asyncua.log", level=logging.ERROR)
         for step in STEPS + {"": [], "faults": FAULTS}[part]:
             started = time.monotonic()
             step(lab)

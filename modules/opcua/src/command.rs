@@ -24,8 +24,11 @@ pub fn check_range(value: &Json, range: &RangeInclusive<f64>) -> Result<(), Stri
     }
     for element in value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice) {
         let number = element.as_f64().ok_or("the value is not a number")?;
-        if !range.contains(&number) {
-            return Err(format!("the value is out of the range from {} to {}", range.start(), range.end()));
+        if number < *range.start() {
+            return Err(format!("the value is below the minimum of {}", range.start()));
+        }
+        if number > *range.end() {
+            return Err(format!("the value is above the maximum of {}", range.end()));
         }
     }
     Ok(())

@@ -41,6 +41,10 @@ pub(super) struct Connection {
     /// The chunks so far of a response.
     partial: Option<Part>,
     renewal: Renewal,
+    /// The requests that wait for the new token. Some servers mix up their keys if one arrives during a renewal.
+    held: Vec<Part>,
+    /// Whether no request has used the newest token. Until one does, the server goes on with the expiring one.
+    pub has_unused_token: bool,
 }
 
 /// What the server accepts in a request.
@@ -78,6 +82,8 @@ impl Connection {
             received: Vec::new(),
             partial: None,
             renewal: Renewal::Due(Instant::now()),
+            held: Vec::new(),
+            has_unused_token: false,
         };
         connection.greet(&server.endpoint.url, deadline).await?;
         while !connection.channel.is_open() {
@@ -136,18 +142,30 @@ impl Connection {
 
     /// Sends a request that has the latest [`Connection::header`].
     pub fn send(&mut self, request: &(impl BinaryEncodable + MessageInfo)) -> Result<Ticket> {
-        self.send_encoded(&encode(request)?)?;
+        self.send_encoded(encode(request)?)?;
         Ok(Ticket { request: self.last_request, response_type: request.type_id() as u32 + RESPONSE_OFFSET })
     }
 
-    fn send_encoded(&mut self, body: &[u8]) -> Result<()> {
+    fn send_encoded(&mut self, body: Vec<u8>) -> Result<()> {
         let Limits { chunk_bytes, message_bytes, chunks } = self.limits;
         if body.len() > message_bytes || body.len().div_ceil(channel::body_bytes(chunk_bytes)) > chunks {
             return Err(Error::Service(StatusCode::BadRequestTooLarge));
         }
-        let sealed = self.channel.seal(*b"MSG", self.last_request, body, chunk_bytes)?;
         self.pending.insert(self.last_request, None);
-        self.socket.send(&sealed.concat())
+        self.held.push(Part { request: self.last_request, body });
+        if matches!(self.renewal, Renewal::Sent { .. }) { Ok(()) } else { self.send_held() }
+    }
+
+    fn send_held(&mut self) -> Result<()> {
+        for Part { request, body } in std::mem::take(&mut self.held) {
+            // One that has timed out meanwhile must not take effect late.
+            if self.pending.contains_key(&request) {
+                self.socket
+                    .send(&self.channel.seal(*b"MSG", request, &body, self.limits.chunk_bytes)?.concat())?;
+                self.has_unused_token = false;
+            }
+        }
+        Ok(())
     }
 
     /// Waits for a response, and returns what follows its header.
@@ -268,7 +286,8 @@ impl Connection {
         // The lifetime counts from now, since the server's clock may be wrong.
         self.renewal = Renewal::Due(Instant::now() + (lifetime * 3 / 4).max(MIN_RENEWAL_PAUSE));
         log::debug!("the channel {} has the token {}", token.channel_id, token.token_id);
-        Ok(())
+        self.has_unused_token = true;
+        self.send_held()
     }
 }
 

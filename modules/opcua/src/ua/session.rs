@@ -183,7 +183,7 @@ impl Session {
     /// Waits for one turn of the loop, at most until the deadline, and keeps the session alive.
     pub async fn idle(&mut self, deadline: Instant) -> Result<()> {
         let due = self.last_read + self.keep_alive;
-        if Instant::now() < due {
+        if Instant::now() < due && !self.connection.has_unused_token {
             return self.connection.advance(deadline.min(due)).await;
         }
         self.read_one(&VariableId::Server_ServerStatus_State.into(), AttributeId::Value).await.map(drop)
