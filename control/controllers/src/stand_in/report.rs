@@ -56,6 +56,7 @@ pub fn status_patch(pod: &Pod) -> Value {
     let mut status = pod.status.clone().unwrap_or_default();
     let is_own = |kind: &str, reason: Option<&str>| {
         NODE_CONDITIONS.contains(&kind)
+            || sampan_api::problems::CONDITIONS.contains(&kind)
             || (kind == "DisruptionTarget" && reason == Some("TerminationByKubelet"))
     };
     let mut conditions = Vec::new();
@@ -66,6 +67,12 @@ pub fn status_patch(pod: &Pod) -> Value {
                 "type": one.type_, "status": one.status, "reason": one.reason, "message": one.message,
                 "lastTransitionTime": one.last_transition_time, "observedGeneration": one.observed_generation,
             }));
+        }
+    }
+    // A problem may have ended while the node had no server.
+    for kind in sampan_api::problems::CONDITIONS {
+        if conditions.iter().all(|condition| condition.get("type").and_then(Value::as_str) != Some(kind)) {
+            conditions.push(json!({"$patch": "delete", "type": kind}));
         }
     }
     let mut status = json!(status);

@@ -20,6 +20,12 @@ pub(crate) struct Update {
     /// What the step waits for.
     #[serde(default)]
     pub(crate) message: String,
+    /// Whether its workloads wait for nothing but a peer that is away.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_peer: bool,
+    /// Whether they have done so beyond the time limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_peer_late: bool,
     /// When a pod first held the update.
     #[serde(default)]
     pub(crate) held_since: Option<Timestamp>,
@@ -93,6 +99,8 @@ pub(crate) struct Switch {
 pub(crate) enum Report {
     /// The step is not complete, for a reason that may pass.
     Pending(String),
+    /// The workloads wait for a peer that is away. There is no verdict until it returns.
+    AwaitingPeer(String),
     /// Pods hold the update.
     Held(String),
     /// The nodes have the images; with the plain names of those that are to be pinned.
@@ -122,6 +130,8 @@ impl Update {
             step,
             since,
             message: String::new(),
+            awaits_peer: false,
+            is_peer_late: false,
             held_since: None,
             snapshot: String::new(),
             post_hooks: None,
@@ -146,6 +156,8 @@ impl Update {
     pub(super) fn begin(&mut self, step: Step, hooks: Option<Hooks>, now: Timestamp) {
         (self.step, self.hooks, self.since) = (step, hooks, now);
         (self.message, self.clock) = (String::new(), Clock::default());
+        self.awaits_peer = false;
+        self.is_peer_late = false;
     }
 }
 

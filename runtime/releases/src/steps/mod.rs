@@ -218,16 +218,24 @@ impl<'a> Worker<'a> {
         let mut pause = (age / 10).clamp(shortest, self.max_pause());
         let is_trial = matches!(next.step, Step::Verifying | Step::Restoring) && !status.is_overdue();
         let is_timed = is_trial || next.hooks.is_some();
+        let untimed_pause = pause;
         if is_timed {
             pause = pause.min(TRIAL_PAUSE);
         }
         let report = Box::pin(self.work(&status, next, &mut pause)).await.unwrap_or_else(|report| report);
+        let awaits_peer = matches!(report, Report::AwaitingPeer(_));
+        let is_peer_late = awaits_peer && (next.is_peer_late || age >= release.spec.ready_timeout());
+        if is_peer_late {
+            // This wait may last for months.
+            pause = untimed_pause;
+        }
         let clock = self.trial.as_ref().filter(|_| is_timed).map(|trial| trial.clock(Instant::now()));
         let mut record = |status: &mut Status, now| {
             if let (Some(clock), Some(recorded)) =
                 (clock, status.next.as_mut().filter(|one| one.since == next.since))
             {
                 recorded.clock = clock;
+                recorded.is_peer_late = is_peer_late;
             }
             status.advance(next, &report, now)
         };
@@ -326,6 +334,8 @@ impl<'a> Worker<'a> {
                                 format!("version {} is restored, but {why}", previous.bundle.version);
                             release.record(PendingEvent { is_warning: true, reason: "NotReady", message });
                         }
+                        // The version has passed its trial before, and the next one must not wait.
+                        Report::AwaitingPeer(_) => {}
                         report => return Ok(report),
                     }
                 }
@@ -446,7 +456,7 @@ impl<'a> Worker<'a> {
             return Ok(report);
         }
         // The statuses of a node that has lost its link stay as they were for minutes, and waves go on by this verdict.
-        let is_verdict = !matches!(report, Report::Pending(_));
+        let is_verdict = !matches!(report, Report::Pending(_) | Report::AwaitingPeer(_));
         let progress = if report == Report::Done || self.age() > DELIVERY_TIME {
             Progress::Applied
         } else {
@@ -467,7 +477,8 @@ impl<'a> Worker<'a> {
     fn observe_trial(&mut self, next: &Update, sample: Sample, min_ready: Duration) -> Report {
         let (limits, now) =
             (Limits { timeout: self.release.spec.ready_timeout(), min_ready }, Instant::now());
-        self.trial.get_or_insert_with(|| Trial::new(next.clock, now)).observe(sample, limits, now)
+        let clock = if next.awaits_peer { next.clock.stopped() } else { next.clock };
+        self.trial.get_or_insert_with(|| Trial::new(clock, now)).observe(sample, limits, now)
     }
 }
 
