@@ -53,7 +53,7 @@ impl Work<'_> {
             }
         }
         Ok(if walk.is_cut {
-            Some("the server has more nodes than max_nodes; set root or depth".into())
+            Some("browsing has ended at max_nodes or at its own limit; narrow it with root or depth".into())
         } else if self.discovered.is_empty() {
             walk.failure.or(Some("no variable matches a pattern".into()))
         } else {

@@ -278,9 +278,13 @@ fn discovery(section: &Section<'_>, name: &str, loader: &mut Loader<'_>) -> Resu
     }
     let root = Address::parse(section.string("root")?.unwrap_or("ns=0;i=85"));
     let root = root.ok_or_else(|| section.about("root", node::EXPECTED_ID))?;
+    let max_nodes = count(section, "max_nodes", u32::MAX)?.unwrap_or(MAX_VISITED);
+    if max_nodes > MAX_VISITED {
+        loader.ignore(section, &["max_nodes"], &format!(" above the limit of {MAX_VISITED}"));
+    }
     let scope = Scope {
         depth: count(section, "depth", u32::MAX)?.unwrap_or(usize::MAX),
-        max_nodes: count(section, "max_nodes", MAX_VISITED as u32)?.unwrap_or(MAX_VISITED),
+        max_nodes: max_nodes.min(MAX_VISITED),
         batch_size: count(section, "batch_size", u32::MAX)?.unwrap_or(BROWSE_BATCH),
     };
     section.finish()?;

@@ -87,7 +87,8 @@ pub(super) fn read(section: &Section<'_>, loader: &mut Loader<'_>) -> Result<Ser
     server.login = login(section, loader)?;
     // Telegraf's sample names files that do not exist, also where none is used.
     if server.may_sign() || server.login == Login::Certificate(None) {
-        server.identity = identity(section, "certificate", "private_key", loader.named)?;
+        server.identity = identity(section, "certificate", "private_key", loader.named)
+            .map_err(|error| format!("{error}; without certificate and private_key, both are generated"))?;
     } else {
         ignore_strings(section, &["certificate", "private_key"], " without security", loader);
     }
