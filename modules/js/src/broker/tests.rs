@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Read as _;
 use std::io::Write as _;
 use std::net::TcpListener;
+use std::path::Path;
 
 use sampan_guest::mqtt::wire::{DUPLICATE, Packet, kind};
 
@@ -92,6 +93,9 @@ fn a_script_with_http_is_ready_in_an_outage_but_not_after_a_refusal() {
             broker.wait(Duration::from_millis(10), &[]);
         }
         assert_eq!(broker.is_ready(true), expected, "{login} {subscription}");
+        let problems = broker.problems(Instant::now());
+        let has_refusal = problems.iter().any(|problem| problem.reason == "SubscriptionRefused");
+        assert_eq!(has_refusal, subscription == 0x87, "{problems:?}");
         broker.handle(Event::Disconnected(io::ErrorKind::TimedOut.into()));
         assert_eq!((broker.is_ready(true), broker.is_ready(false)), (expected, false));
         broker.handle(Event::Connected);
@@ -129,6 +133,25 @@ fn messages_that_find_no_room_come_again_in_order() {
     broker.close(Duration::from_secs(5));
     mock.join().unwrap();
     assert_eq!(handled, [1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn a_topic_is_stuck_only_while_its_message_keeps_failing() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let data = tempfile::tempdir().unwrap();
+    fs::create_dir(data.path().join("spool")).unwrap();
+    open(&listener, data.path()).spool.unwrap().push("a", &[&Message::new("a", "1")]).unwrap();
+    let mut broker = open(&listener, data.path());
+    let mut now = Instant::now();
+    for (outcome, expected) in
+        [(Outcome::Failed("no".into()), vec!["TopicStuck"]), (Outcome::Handled, vec![])]
+    {
+        let (attempt, _) = broker.start(now).unwrap();
+        broker.end(&attempt, outcome, now);
+        assert_eq!(broker.problems(now), []);
+        now += Duration::from_mins(1);
+        assert_eq!(broker.problems(now).iter().map(|problem| &problem.reason).collect::<Vec<_>>(), expected);
+    }
 }
 
 #[test]
