@@ -269,6 +269,21 @@ def a_changed_secret_is_taken_up(lab: Lab) -> None:
     remove_inputs(lab, "values")
 
 
+def thousands_of_nodes_fit_into_the_memory(lab: Lab) -> None:
+    names = [f"Value{number}" for number in range(3000)]
+    call(lab.plc.add(*names))
+    for kind in ("opcua", "opcua_listener"):
+        keys = 'browse.paths = [{ pattern = "Added/*" }]' + ('\ninterval = "1h"' if kind == "opcua" else "")
+        add_input(lab, kind, kind, lab.plc.port, keys)
+    lab.apply_map()
+    until(
+        "all values", lambda: all(len(lab.received(f"{kind}/readings")) >= 3000 for kind in ("opcua", "opcua_listener")), 300, 1
+    )
+    assert lab.restarts() == 0
+    print(f"        {lab.memory():.1f} MiB with 3,000 polled and 3,000 subscribed nodes")
+    remove_inputs(lab, "opcua", "opcua_listener")
+
+
 def a_server_that_loses_its_security_or_changes_its_certificate_is_refused(lab: Lab) -> None:
     issue(lab.work, "new", bits=4096)
     fingerprint = hashlib.sha256((lab.work / "new.der").read_bytes()).hexdigest()
@@ -297,20 +312,6 @@ def a_frozen_server_makes_the_pod_unready_with_a_problem_of_the_peer(lab: Lab) -
     assert lab.plc.sessions() == 1
 
 
-def thousands_of_nodes_fit_into_the_memory(lab: Lab) -> None:
-    names = [f"Value{number}" for number in range(3000)]
-    call(lab.plc.add(*names))
-    for kind in ("opcua", "opcua_listener"):
-        keys = 'browse.paths = [{ pattern = "Added/*" }]' + ('\ninterval = "1h"' if kind == "opcua" else "")
-        add_input(lab, kind, kind, lab.plc.port, keys)
-    lab.apply_map()
-    until(
-        "all values", lambda: all(len(lab.received(f"{kind}/readings")) >= 3000 for kind in ("opcua", "opcua_listener")), 300, 1
-    )
-    assert lab.restarts() == 0
-    print(f"        {lab.memory():.1f} MiB with 3,000 polled and 3,000 subscribed nodes")
-
-
 STEPS = [
     the_pod_becomes_ready,
     each_policy_and_mode_carries_a_login_and_values,
@@ -332,9 +333,9 @@ FAULTS = [
     a_subscription_that_goes_silent_is_replaced,
     a_node_that_appears_later_is_subscribed_to,
     a_changed_secret_is_taken_up,
+    thousands_of_nodes_fit_into_the_memory,
     a_server_that_loses_its_security_or_changes_its_certificate_is_refused,
     a_frozen_server_makes_the_pod_unready_with_a_problem_of_the_peer,
-    thousands_of_nodes_fit_into_the_memory,
 ]
 
 

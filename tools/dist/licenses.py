@@ -11,7 +11,7 @@ from binaries import ROOT, ReleaseError, Target
 
 LICENSE_FILE = re.compile(r"(un)?licen[cs]e|copying|copyright|notice", re.IGNORECASE)
 # The guests that runtime/images/build.rs puts into the binary.
-BUILT_IN_GUESTS = ("hello", "hello-http", "js", "modbus", "mqtt", "opcua", "sqlite", "toolbox")
+BUILT_IN_GUESTS = ("forward", "hello", "hello-http", "js", "modbus", "mqtt", "opcua", "sqlite", "toolbox")
 # The packages of ui/package.json that end up in the dashboard; the others only build it.
 DASHBOARD_PACKAGES = ("@xterm/addon-fit", "@xterm/xterm", "daisyui", "preact", "tailwindcss")
 
