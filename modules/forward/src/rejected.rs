@@ -54,7 +54,11 @@ pub struct Retry {
 impl Rejected {
     pub fn new(data: &Path, capacity: u64) -> Self {
         let path = data.join("rejected.jsonl");
-        Self { path, capacity, unsynced: None, rejection: None, loss: None, logged_at: None }
+        // A restart does not end the problem.
+        let age = fs::metadata(&path).ok().and_then(|file| file.modified().ok()?.elapsed().ok());
+        let is_recent = age.is_some_and(|age| age < SHOWN);
+        let rejection = is_recent.then(|| ("those before the last start".to_owned(), Duration::ZERO));
+        Self { path, capacity, unsynced: None, rejection, loss: None, logged_at: None }
     }
 
     /// As [`Rejected::try_add`], but if the file has no room, the subject is lost.
@@ -132,7 +136,7 @@ impl Rejected {
         if let Some((error, _)) = self.loss.as_ref().filter(|(_, time)| now < *time + SHOWN) {
             let message = format!(
                 "rejected readings were dropped, because {path} has not taken them: {error}; \
-                 remove the file, or raise SAMPAN_FORWARD_REJECTED_BYTES"
+                 remove the file, and raise SAMPAN_FORWARD_REJECTED_BYTES or the size of the claim if that is full"
             );
             problems.push(Problem::new("MessagesDropped", Cause::Other, message));
         }
@@ -258,6 +262,17 @@ mod tests {
         let mut problems = Vec::new();
         rejected.add_problems(now, &mut problems);
         problems.into_iter().map(|problem| problem.reason).collect()
+    }
+
+    #[test]
+    fn a_recent_rejection_is_a_problem_after_a_restart() {
+        let data = tempfile::tempdir().unwrap();
+        let restarted = || reasons(&mut Rejected::new(data.path(), 1000), Duration::ZERO);
+        assert!(restarted().is_empty());
+        let file = File::create(data.path().join("rejected.jsonl")).unwrap();
+        assert_eq!(restarted(), ["MessagesRejected"]);
+        file.set_modified(SystemTime::now() - SHOWN * 2).unwrap();
+        assert!(restarted().is_empty());
     }
 
     #[test]

@@ -27,6 +27,24 @@ pub struct Presence {
 }
 
 impl Exports {
+    /// Refuses a misspelling of a handler that the script lacks. Such a version would end the subscriptions or close the
+    /// port of the one before.
+    pub fn check_spelling(&self) -> Result<(), String> {
+        let handlers = [
+            ("messages", !self.filters.is_empty(), 2),
+            ("schedules", !self.schedules.is_empty(), 2),
+            ("http", self.has_http, 1),
+        ];
+        for (handler, is_exported, max_edits) in handlers {
+            let is_misspelling =
+                |name: &&String| strsim::osa_distance(&name.to_lowercase(), handler) <= max_edits;
+            if !is_exported && let Some(name) = self.unknown.iter().find(is_misspelling) {
+                return Err(format!("the export {name:?} is not a handler; did you mean {handler:?}?"));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the result of the call `load`.
     pub fn read(
         values: Vec<Plain>,
@@ -58,5 +76,20 @@ impl Exports {
         };
         let presence = Presence { will: message("will")?, birth: message("birth")? };
         Ok(Self { filters, schedules, has_http, unknown, presence })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_misspelling_of_a_missing_handler_is_refused() {
+        for (name, has_http, is_valid) in
+            [("mesages", true, false), ("htp", false, false), ("htp", true, true), ("html", false, true)]
+        {
+            let exports = Exports { unknown: vec![name.to_owned()], has_http, ..Exports::default() };
+            assert_eq!(exports.check_spelling().is_ok(), is_valid, "{name}");
+        }
     }
 }

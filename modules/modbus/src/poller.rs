@@ -52,7 +52,7 @@ struct Controller {
 }
 
 pub fn run() -> Result<(), String> {
-    let settings = Settings::from_environment(IMAGE)?;
+    let settings = Settings::from_environment(IMAGE, Duration::from_secs(1))?;
     let mut source = Source::from_environment(IMAGE, Some(&settings.data), map::parse)?;
     let mut poller = Poller {
         broker: Broker::open(&settings)?,

@@ -48,7 +48,8 @@ struct Gateway {
 }
 
 pub fn run() -> Result<(), String> {
-    let settings = Settings::from_environment(IMAGE)?;
+    // A database keeps one value for each timestamp, and a subscription may bring several in a second.
+    let settings = Settings::from_environment(IMAGE, Duration::from_millis(1))?;
     let named = Rc::default();
     let mut gateway = Gateway {
         started: Instant::now(),

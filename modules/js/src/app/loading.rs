@@ -78,6 +78,7 @@ impl App {
     fn read_exports(&self, values: Vec<Plain>) -> Result<Exports, String> {
         let source = self.versions.candidate.as_ref().ok_or("no version is loading")?.script.source();
         let exports = Exports::read(values, &source, &self.versions.zones, unix_time().as_secs())?;
+        exports.check_spelling()?;
         if !exports.filters.is_empty()
             && !self.broker.as_ref().is_some_and(|broker| broker.settings.has_session)
         {

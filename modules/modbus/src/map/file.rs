@@ -11,7 +11,8 @@ use super::{Device, Map, input};
 pub fn parse(files: &Files, variables: Variables<'_>, budget: &Budget) -> Result<Map> {
     let mut map = config::read(files, variables, budget, |document| {
         let defaults = document.defaults()?;
-        let inputs = document.plugins("inputs", "modbus")?;
+        // Maps that version 0.5 has run may have a misspelt section.
+        let inputs = document.exact_plugins("inputs", "modbus")?;
         let mut map = Map { devices: Vec::new(), warnings: document.ignored() };
         for section in &inputs {
             map.devices.extend(input::read(section, &defaults, budget, &mut map.warnings)?);

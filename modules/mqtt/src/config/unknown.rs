@@ -64,17 +64,5 @@ pub fn may_protect(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     RESTRICTING.iter().any(|part| name.contains(part))
         || (name.starts_with("bridge") && !HARMLESS.contains(&name.as_str()))
-        || TLS.iter().any(|option| is_near(name.as_bytes(), option.as_bytes(), 2))
-}
-
-/// Whether at most `edits` insertions, deletions, swaps and replacements turn one name into the other.
-fn is_near(one: &[u8], other: &[u8], edits: usize) -> bool {
-    match (one, other) {
-        ([a, one @ ..], [b, other @ ..]) if a == b => is_near(one, other, edits),
-        ([a, b, x @ ..], [c, d, y @ ..]) if edits > 0 && (a, b) == (d, c) && is_near(x, y, edits - 1) => true,
-        ([_, a @ ..], [_, b @ ..]) => {
-            edits > 0 && [(a, b), (one, b), (a, other)].iter().any(|(a, b)| is_near(a, b, edits - 1))
-        }
-        _ => one.len() + other.len() <= edits,
-    }
+        || TLS.iter().any(|option| strsim::osa_distance(&name, option) <= 2)
 }

@@ -71,7 +71,7 @@ pub fn resources(config: &Config) -> Result<Resources, String> {
         if config.bridges.iter().any(|bridge| !bridge.outgoing.is_empty()) {
             problems::keeps_data(
                 path,
-                &format!("the bridges' backlog, which belongs in {}", location.display()),
+                &format!("the bridges' backlog, for want of a volume at {},", location.display()),
             );
         }
     }

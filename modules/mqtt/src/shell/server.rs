@@ -19,7 +19,6 @@ use crate::websocket::WebSocket;
 
 /// How often files and problems are looked at while something happens, and otherwise.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const ACCEPTS_PER_ROUND: usize = 32;
 const MAX_SCRAPES: usize = 4;
@@ -353,13 +352,9 @@ impl Server {
 
     fn wait(&mut self, has_output: bool) -> Vec<Event> {
         let is_accepting = self.accept_at <= self.now;
-        let interval = if self.now > self.checked_at || self.checked_at.is_zero() {
-            CHECK_INTERVAL
-        } else {
-            IDLE_CHECK_INTERVAL
-        };
+
         let own = [
-            Some(self.checked_at + interval),
+            Some(self.checked_at + CHECK_INTERVAL),
             has_output.then_some(self.now),
             (!is_accepting).then_some(self.accept_at),
             self.broker.deadline(),

@@ -58,7 +58,7 @@ pub fn parsed<T>(
 }
 
 impl Settings {
-    pub fn from_environment(image: Image) -> Result<Self, String> {
+    pub fn from_environment(image: Image, default_timestamp_unit: Duration) -> Result<Self, String> {
         let prefix = parsed(&image.variable("TOPIC"), "a topic without wildcards", |topic| {
             Some(topic.trim_end_matches('/').to_owned()).filter(|topic| is_topic(topic))
         })?;
@@ -89,7 +89,7 @@ impl Settings {
             mqtt,
             prefix: prefix.unwrap_or_else(|| image.name.into()),
             data,
-            timestamp_unit: timestamp_unit.unwrap_or(Duration::from_secs(1)),
+            timestamp_unit: timestamp_unit.unwrap_or(default_timestamp_unit),
             write_delay: write_delay.unwrap_or_default(),
             client_id_loss: client_id.loss,
         })

@@ -103,7 +103,7 @@ fn examine(
         return PortCheck::Decided(Backend::Broken(format!("its selector {selector} matches no pod")));
     }
     let is_ready = |pod: &&Value| {
-        text(pod, "/status/phase") == "Running" && sampan_readiness::pod_readiness(pod).is_ready()
+        text(pod, "/status/phase") == "Running" && sampan_readiness::runtime_readiness(pod).is_ready()
     };
     let (doubtful, ready): (Vec<_>, Vec<_>) =
         pods.iter().filter(is_ready).partition(|pod| unproven.contains(&text(pod, "/metadata/uid")));

@@ -11,7 +11,7 @@ use sampan_images::ImageConfig;
 use super::command_line::{ImageDefaults, arguments, environment, working_directory};
 use super::commands::MAIN;
 use super::grants::Grants;
-use super::state_directory;
+use super::state_directory::{self, StateKind};
 use crate::account::FileThreads;
 use crate::fs::{Handle, MaterialisedFiles, Volume, inside};
 
@@ -110,6 +110,11 @@ impl Launch {
     /// The value of an environment variable.
     pub(crate) fn variable(&self, name: &str) -> Option<&str> {
         self.environment.iter().rfind(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
+
+    /// The directory of one kind of data.
+    pub(crate) fn directory_of(&self, kind: StateKind) -> &str {
+        self.variable(kind.variable).unwrap_or(kind.usual)
     }
 
     /// The working directory.

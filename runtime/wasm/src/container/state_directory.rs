@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use sampan_cri::{ContainerConfig, Mount};
 
-use super::{Container, Launch};
+use super::Container;
 
 /// The directory below which all of them are kept, if a volume is mounted there and none at their usual place.
 const STATE_DIRECTORY: &str = "SAMPAN_STATE_DIR";
@@ -17,9 +17,9 @@ const MAX_WARNINGS: usize = 8;
 #[derive(Clone, Copy)]
 pub(crate) struct StateKind {
     /// The variable that names its directory.
-    variable: &'static str,
+    pub(super) variable: &'static str,
     /// Its directory without that variable.
-    usual: &'static str,
+    pub(super) usual: &'static str,
     /// Its name in a sentence.
     pub description: &'static str,
 }
@@ -35,11 +35,6 @@ impl StateKind {
         Self { variable: "SAMPAN_SQLITE_DIR", usual: "/var/lib/sqlite", description: "SQLite databases" };
     pub(crate) const OBJECTS: Self =
         Self { variable: "SAMPAN_BLOB_DIR", usual: "/var/lib/blobstore", description: "objects" };
-
-    /// Its directory in a container.
-    pub(crate) fn directory(self, launch: &Launch) -> &str {
-        launch.variable(self.variable).unwrap_or(self.usual)
-    }
 }
 
 /// The variables that move each kind of data for which the user has chosen no place into the state directory.

@@ -15,6 +15,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The tables whose keys are named one by one if they are ignored.
 const GROUPS: [&str; 6] = ["agent", "inputs", "outputs", "processors", "aggregators", "secretstores"];
 
+/// Plugins of Telegraf whose names look like a misspelling of another one.
+const SIMILAR_PLUGINS: [&str; 2] = ["influxdb_v2", "influxdb_v3"];
+
 /// Texts by the names of their files.
 pub type Files = BTreeMap<String, String>;
 
@@ -66,6 +69,20 @@ fn parse(file: &File) -> Result<DeTable<'_>> {
     })
 }
 
+fn check_spelling(parent: &Section<'_>, name: &str) -> Result<()> {
+    // Short names of different plugins are close to each other.
+    let max_edits = if name.len() <= 5 { 1 } else { 2 };
+    let is_misspelling = |key: &&str| {
+        *key != name
+            && !SIMILAR_PLUGINS.contains(key)
+            && strsim::osa_distance(&key.to_lowercase(), name) <= max_edits
+    };
+    match parent.unread().into_iter().find(is_misspelling) {
+        Some(key) => Err(parent.about(key, &format!("is not a known section; did you mean {name}?"))),
+        None => Ok(()),
+    }
+}
+
 impl<'a> Document<'a> {
     /// The table `agent`, `inputs`, `outputs`, `processors`, `aggregators` or `secretstores` of each file. It is empty
     /// where a file has none.
@@ -74,8 +91,20 @@ impl<'a> Document<'a> {
         groups.filter(move |(group, _)| *group == name).map(|(_, section)| section)
     }
 
-    /// The sections `[[GROUP.NAME]]` of all files.
+    /// The sections `[[GROUP.NAME]]` of all files. A misspelling of either name is an error: as a section without effect,
+    /// it would lose the readings of its input or output.
     pub fn plugins(&self, group: &str, name: &'a str) -> Result<Vec<Section<'a>>> {
+        for part in &self.parts {
+            check_spelling(&part.root, group)?;
+        }
+        for section in self.group(group) {
+            check_spelling(section, name)?;
+        }
+        self.exact_plugins(group, name)
+    }
+
+    /// The same, but misspelt sections are only among the [ignored](Self::ignored) ones.
+    pub fn exact_plugins(&self, group: &str, name: &'a str) -> Result<Vec<Section<'a>>> {
         let mut plugins = Vec::new();
         for section in self.group(group) {
             plugins.extend(section.sections(name)?);
@@ -122,5 +151,32 @@ impl<'a> Document<'a> {
             }
         }
         warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Image;
+
+    #[test]
+    fn a_misspelt_section_is_an_error_and_another_plugin_is_not() {
+        let count = |text: &str| {
+            let files = Files::from([("a.conf".to_owned(), format!("[[outputs.influxdb]]\n{text}"))]);
+            let budget = Budget::new(Image { name: "forward", document: "config" }, 1 << 20);
+            read(&files, &|_| None, &budget, |document| {
+                let names = ["influxdb", "influxdb_v2", "http"].map(|name| document.plugins("outputs", name));
+                names.into_iter().map(|plugins| Ok(plugins?.len())).sum::<Result<usize>>()
+            })
+        };
+        assert_eq!(count("[[outputs.influxdb_v3]]\n[[outputs.mqtt]]\n[[inputs.htp]]"), Ok(1));
+        for (text, meant) in [
+            ("[[outputs.influxbd]]", "influxbd is not a known section; did you mean influxdb?"),
+            ("[[outputs.influxdb_2]]", "influxdb_2 is not a known section; did you mean influxdb?"),
+            ("[[outputs.HTP]]", "HTP is not a known section; did you mean http?"),
+            ("[[output.http]]", "output is not a known section; did you mean outputs?"),
+        ] {
+            assert_eq!(count(text), Err(format!("a.conf:2: {meant}")));
+        }
     }
 }

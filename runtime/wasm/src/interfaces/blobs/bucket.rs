@@ -46,7 +46,7 @@ pub(super) struct PartialObject {
 }
 
 fn root(launch: &Launch) -> &Path {
-    Path::new(StateKind::OBJECTS.directory(launch))
+    Path::new(launch.directory_of(StateKind::OBJECTS))
 }
 
 pub(super) fn file_name(name: &str) -> io::Result<String> {

@@ -133,7 +133,7 @@ impl Guest {
 impl blobstore::Host for Guest {
     async fn create_container(&mut self, name: String) -> WitResult<Resource<Bucket>> {
         self.container().check_persistence(
-            StateKind::OBJECTS.directory(&self.launch).as_ref(),
+            self.launch.directory_of(StateKind::OBJECTS).as_ref(),
             StateKind::OBJECTS.description,
         );
         let bucket = self.with_name(name, |bucket| bucket.create().map(|()| bucket)).await.map_err(wit_error);

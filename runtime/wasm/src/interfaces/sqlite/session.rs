@@ -67,7 +67,7 @@ impl Session {
         let descriptor = container.account.take_descriptors(1).map_err(io::Error::other);
         let launch = container.launched()?.clone();
         let stem = encode(if label.is_empty() { "default" } else { label });
-        let directory = StateKind::DATABASES.directory(&launch).to_owned();
+        let directory = launch.directory_of(StateKind::DATABASES).to_owned();
         let path = format!("{directory}/{stem}.db");
         container.check_persistence(directory.as_ref(), StateKind::DATABASES.description);
         let name = format!("{stem}.db");

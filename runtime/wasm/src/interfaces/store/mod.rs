@@ -36,7 +36,7 @@ pub struct Bucket {
 impl Bucket {
     fn open(container: &Arc<Container>, name: &str) -> io::Result<Self> {
         let launch = container.launched()?.clone();
-        let root = Path::new(StateKind::STORES.directory(&launch));
+        let root = Path::new(launch.directory_of(StateKind::STORES));
         let name = if name.is_empty() { "default" } else { name };
         let path = root.join(files::directory_name(name)?).into();
         Ok(Self { container: container.clone(), launch, path })
