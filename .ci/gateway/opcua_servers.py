@@ -76,6 +76,8 @@ class Controller:
         self.limit = 10_000
         self.ignores_publish = False
         self.is_frozen = False
+        # Its discovery names no encrypted endpoint, as if somebody in between had removed them.
+        self.hides_encryption = False
         # It follows the header of the next response to a read.
         self.garbage = b""
         # The name, policy, mode and client's certificate of each session that was created.
@@ -144,6 +146,11 @@ class Controller:
         for subscription in self.server.iserver.subscription_service.subscriptions.values():
             subscription.monitored_item_srv.delete_all_monitored_items()
 
+    async def lose_message(self) -> None:
+        """The subscriptions skip numbers, as if their messages had been dropped."""
+        for subscription in self.server.iserver.subscription_service.subscriptions.values():
+            subscription._notification_seq += 2
+
     def sessions(self) -> int:
         return len(self.server.iserver._external_sessions)
 
@@ -164,7 +171,7 @@ class Controller:
                 # The write has happened, and its response is lost.
                 await self.cut()
 
-    def intercept(self, processor: Any, kind: str, sequence: Any, body: Any) -> bool:
+    def intercept(self, processor: Any, kind: str, header: Any, sequence: Any, body: Any) -> bool:
         """Records a request, and returns whether a fault keeps it from the server."""
         connection = processor._connection
         if kind == "CreateSession":
@@ -172,6 +179,10 @@ class Controller:
             policy = connection.security_policy
             connection.session_name = request.SessionName
             self.logins.append((request.SessionName, policy.URI.split("#")[1], policy.Mode.name, request.ClientCertificate))
+        elif kind == "GetEndpoints" and self.hides_encryption:
+            signed = [offer for offer in processor.iserver.endpoints if offer.SecurityMode == ua.MessageSecurityMode.Sign]
+            processor.send_response(header.RequestHandle, sequence, ua.GetEndpointsResponse(Endpoints=signed))
+            return True
         elif kind == "CreateMonitoredItems":
             self.check_limit(struct_from_binary(ua.CreateMonitoredItemsParameters, body).ItemsToCreate)
         elif kind == "Read" and self.garbage:
@@ -196,7 +207,7 @@ def start_loop() -> None:
 
     async def process_with_faults(processor: Any, kind: Any, header: Any, sequence: Any, body: Any) -> Any:
         name = ua.ObjectIdNames[kind.Identifier].removesuffix("Request_Encoding_DefaultBinary")
-        if CONTROLLERS[processor.iserver].intercept(processor, name, sequence, body.copy()):
+        if CONTROLLERS[processor.iserver].intercept(processor, name, header, sequence, body.copy()):
             return True
         return await process(processor, kind, header, sequence, body)
 

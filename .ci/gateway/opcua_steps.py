@@ -243,6 +243,10 @@ def a_subscription_that_goes_silent_is_replaced(lab: Lab) -> None:
     since = len(lab.messages)
     lab.plc.ignores_publish = True
     lab.expect_error("watched", "has gone silent", since)
+    since = len(lab.messages)
+    logins = len(lab.plc.logins_of("watched"))
+    until("the end of another silent session", lambda: len(lab.plc.logins_of("watched")) >= logins + 2)
+    assert all(status["state"] == "unreachable" for status in lab.received("watched/status", since))
     lab.plc.ignores_publish = False
     count_on(lab, ["watched"])
     # Each renewal takes three seconds, in which the server's clock changes.
@@ -253,9 +257,27 @@ def a_subscription_that_goes_silent_is_replaced(lab: Lab) -> None:
     count_on(lab, ["watched"])
 
 
-def a_node_that_appears_later_is_subscribed_to(lab: Lab) -> None:
+def lost_notifications_are_named_and_the_values_fetched_anew(lab: Lab) -> None:
+    since = len(lab.messages)
+    call(lab.plc.lose_message())
+    lab.expect_error("watched", "has lost notifications", since)
+    lab.expect("watched/readings", since=since)
+
+
+def a_node_that_appears_later_is_found_and_subscribed_to(lab: Lab) -> None:
+    patterns = 'browse.paths = [{ pattern = "Added/Late" }]'
+    add_input(lab, "opcua", "early-poller", lab.plc.port, patterns)
+    add_input(lab, "opcua_listener", "early-listener", lab.plc.port, patterns, tables=EVENTS)
+    lab.apply_map()
+    early = ["early-poller", "early-listener"]
+    for name in early:
+        lab.expect_error(name, "no variable matches")
     call(lab.plc.add("Late"))
-    lab.expect_value("watched", "Late", 7)
+    for name in ["watched", *early]:
+        lab.expect_value(name, "Late", 7)
+    call(lab.plc.raise_event("still here", 1))
+    lab.expect_value("early-listener", "Message", "still here")
+    remove_inputs(lab, *early)
 
 
 def a_changed_secret_is_taken_up(lab: Lab) -> None:
@@ -312,6 +334,17 @@ def a_frozen_server_makes_the_pod_unready_with_a_problem_of_the_peer(lab: Lab) -
     assert lab.plc.sessions() == 1
 
 
+def a_forged_discovery_gets_no_password(lab: Lab) -> None:
+    since = len(lab.messages)
+    passwords = len(lab.plc.passwords)
+    lab.plc.hides_encryption = True
+    call(lab.plc.cut())
+    lab.expect_error("watched", "a more secure endpoint", since)
+    assert len(lab.plc.passwords) == passwords
+    lab.plc.hides_encryption = False
+    count_on(lab, ["watched"])
+
+
 STEPS = [
     the_pod_becomes_ready,
     each_policy_and_mode_carries_a_login_and_values,
@@ -331,11 +364,13 @@ STEPS = [
 ]
 FAULTS = [
     a_subscription_that_goes_silent_is_replaced,
-    a_node_that_appears_later_is_subscribed_to,
+    lost_notifications_are_named_and_the_values_fetched_anew,
+    a_node_that_appears_later_is_found_and_subscribed_to,
     a_changed_secret_is_taken_up,
     thousands_of_nodes_fit_into_the_memory,
     a_server_that_loses_its_security_or_changes_its_certificate_is_refused,
     a_frozen_server_makes_the_pod_unready_with_a_problem_of_the_peer,
+    a_forged_discovery_gets_no_password,
 ]
 
 

@@ -1,18 +1,31 @@
-//! Finds the variables whose browse paths match the map's patterns, once in each session.
+//! Finds the variables whose browse paths match the map's patterns, anew in each session.
+
+use std::time::{Duration, Instant};
 
 use super::{Subject, Work};
 use crate::map::{Discovery, Monitoring, Node};
 use crate::ua::{Result, Session, Walk};
 
 const MAX_DISCOVERED: usize = 5000;
+/// A walk can take thousands of requests, so it is repeated less often than the read of an unknown node.
+const BROWSE_PAUSE: Duration = Duration::from_secs(20);
 
 impl Work<'_> {
-    pub(super) async fn discover(&mut self, session: &mut Session, discovery: &Discovery) -> Result<()> {
+    /// Browses if that is due, which it is until something is found: a server that is starting adds its nodes later.
+    pub(super) async fn discover(&mut self, session: &mut Session) -> Result<()> {
+        let Some(discovery) = &self.input.discovery else { return Ok(()) };
+        if !self.discovered.is_empty() || Instant::now() < self.browse_at {
+            return Ok(());
+        }
+        session.read_namespaces().await?;
         let error = match discovery.root.resolve(session.namespaces()) {
             Ok(root) => self.walk(session, Walk::new(root, discovery.scope.clone()), discovery).await?,
             Err(error) => Some(error),
         };
-        log::info!("{}: browsing has found {} variables", self.input.topic, self.discovered.len());
+        if !self.discovered.is_empty() {
+            log::info!("{}: browsing has found {} variables", self.input.topic, self.discovered.len());
+        }
+        self.browse_at = Instant::now() + BROWSE_PAUSE;
         self.set_error(Subject::Discovery, error);
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! `inputs.opcua_listener`: subscribes to the changes of nodes and to events.
 //!
-//! The handle of a monitored item is the index of its node, or that of its events after all nodes.
+//! The handle of a monitored item is the index of its events, or that of its node after all events. Nodes come last,
+//! because browsing may add some.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -28,20 +29,33 @@ impl Work<'_> {
         listening: &Listening,
     ) -> Result<Infallible> {
         let mut subscription = Subscription::create(session, listening.interval).await?;
-        let all: Vec<_> = (0..self.node_count() + listening.events.len()).collect();
+        let mut all: Vec<_> = (0..self.handle_count()).collect();
+        // On a server with few items, nodes have priority.
+        all.rotate_left(listening.events.len());
         let mut refused = self.monitor(session, &mut subscription, &all, listening).await?;
         // It comes last, so that it takes no node's place on a server with few items.
         subscription.watch_clock(session).await?;
         let mut retry_at = Instant::now() + RETRY_INTERVAL;
+        let mut has_overflowed = false;
         loop {
-            self.report_health();
+            // Otherwise a server whose subscriptions never respond would pass for working in each new session.
+            if subscription.seems_alive() {
+                self.report_health();
+            }
             let has_written = self.write_next(session).await?;
             // Further writes may be waiting.
             let deadline = if has_written { Instant::now() } else { retry_at };
             for notification in subscription.next(session, deadline).await? {
+                if !has_overflowed && notification.follows_overflow() {
+                    has_overflowed = true;
+                    log::warn!("{}: the server has dropped changes; raise queue_size", self.input.topic);
+                }
                 self.notify(notification);
             }
             if Instant::now() >= retry_at {
+                let known = self.handle_count();
+                self.discover(session).await?;
+                refused.extend(known..self.handle_count());
                 if !refused.is_empty() {
                     session.read_namespaces().await?;
                     refused = self.monitor(session, &mut subscription, &refused, listening).await?;
@@ -83,12 +97,20 @@ impl Work<'_> {
         Ok(refused)
     }
 
+    fn handle_count(&self) -> usize {
+        self.input.events().len() + self.node_count()
+    }
+
+    fn node_index(&self, handle: usize) -> Option<usize> {
+        handle.checked_sub(self.input.events().len())
+    }
+
     fn subject(&self, handle: usize) -> Subject {
-        handle.checked_sub(self.node_count()).map_or(Subject::Node(handle), Subject::Events)
+        self.node_index(handle).map_or(Subject::Events(handle), Subject::Node)
     }
 
     fn events(&self, handle: usize) -> Option<&Events> {
-        self.input.events().get(handle.checked_sub(self.node_count())?)
+        self.input.events().get(handle)
     }
 
     fn item(
@@ -102,7 +124,8 @@ impl Work<'_> {
             let filter = event_filter(events, &events.event_type.resolve(session.namespaces())?);
             return Ok(request(handle, notifier, &events.monitoring, ExtensionObject::from_message(filter)));
         }
-        let node = self.node(handle).ok_or("the node is not in the map")?;
+        let node =
+            self.node_index(handle).and_then(|index| self.node(index)).ok_or("the node is not in the map")?;
         let value = ReadValueId::new(node.address.resolve(session.namespaces())?, AttributeId::Value);
         let filter =
             node.monitoring.filter.clone().map_or_else(ExtensionObject::null, ExtensionObject::from_message);
@@ -111,7 +134,10 @@ impl Work<'_> {
 
     fn notify(&mut self, notification: Notification) {
         match notification {
-            Notification::Change(handle, sample) => self.publish_sample(handle as usize, &sample),
+            Notification::Change(handle, sample) => {
+                let Some(index) = self.node_index(handle as usize) else { return };
+                self.publish_sample(index, &sample);
+            }
             Notification::Event(handle, values) => {
                 let Some(events) = self.events(handle as usize) else { return };
                 let converted = reading::of_event(self.input, events, &values, self.now());

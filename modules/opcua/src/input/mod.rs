@@ -74,6 +74,8 @@ struct Work<'a> {
     outlet: &'a Outlet,
     /// The nodes that browsing has found.
     discovered: Vec<Node>,
+    /// When to browse, as long as nothing was found.
+    browse_at: Instant,
     /// Why values are missing, by what they are of.
     errors: HashMap<Subject, String>,
     has_new_errors: bool,
@@ -150,6 +152,9 @@ impl Task {
         // Either side may be the one that refuses, and the error has its own cure.
         if let (Cause::Settings, Some(error)) = (problem.cause, &mailbox.error) {
             problem.message = format!("{name}: {error}");
+            if matches!(error, Error::Insecure(_)) {
+                problem.cause = Cause::Peer;
+            }
         }
         Some(problem)
     }
@@ -174,7 +179,7 @@ impl Mailbox {
         self.finish_write();
         self.refuse_writes("the server is unreachable");
         match error {
-            Error::Refused(_) => self.watch.refused(now, &error),
+            Error::Refused(_) | Error::Insecure(_) => self.watch.refused(now, &error),
             _ => self.watch.failed(now, &error),
         }
         let mut errors = BTreeMap::new();
@@ -216,7 +221,7 @@ async fn run(
                 }
             }
             Err(error) => {
-                if matches!(error, Error::Refused(_)) {
+                if matches!(error, Error::Refused(_) | Error::Insecure(_)) {
                     longest_pause = LONGEST_PAUSE_AFTER_REFUSAL;
                 }
                 mailbox.borrow_mut().fail(&input, error, outlet.started.elapsed());
@@ -254,8 +259,15 @@ async fn work(
     mailbox: &RefCell<Mailbox>,
     outlet: &Outlet,
 ) -> Result<Infallible> {
-    let mut work =
-        Work { input, mailbox, outlet, discovered: Vec::new(), errors: HashMap::new(), has_new_errors: true };
+    let mut work = Work {
+        input,
+        mailbox,
+        outlet,
+        discovered: Vec::new(),
+        browse_at: Instant::now(),
+        errors: HashMap::new(),
+        has_new_errors: true,
+    };
     session.prepare().await?;
     {
         let mut mailbox = mailbox.borrow_mut();
@@ -263,9 +275,7 @@ async fn work(
         mailbox.watch.connected(outlet.started.elapsed());
         mailbox.error = None;
     }
-    if let Some(discovery) = &input.discovery {
-        work.discover(session, discovery).await?;
-    }
+    work.discover(session).await?;
     match &input.acquisition {
         Acquisition::Poll(polling) => work.poll(session, polling).await,
         Acquisition::Listen(listening) => work.listen(session, listening).await,
@@ -334,6 +344,32 @@ impl Work<'_> {
                 self.input.events().get(index).map(|events| format!("events ({})", events.notifier.text))
             }
             Subject::Discovery => Some("browse".into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::map::tests::load;
+
+    #[test]
+    fn a_server_that_has_lost_its_security_is_no_fault_of_the_settings() {
+        for (error, cause) in
+            [(Error::Refused("why".into()), Cause::Settings), (Error::Insecure("why".into()), Cause::Peer)]
+        {
+            let input =
+                load("[[inputs.opcua]]\nnodes = [{ name = 'a', id = 'i=1' }]").unwrap().inputs.remove(0);
+            let outlet =
+                Outlet { started: Instant::now(), topic: String::new(), timestamp_unit: Duration::ZERO };
+            let task = Task::start(input, outlet, Store::new("unused".as_ref()).into());
+            for _ in 0..2 {
+                task.mailbox.borrow_mut().fail(&task.input, error.clone(), Duration::ZERO);
+            }
+            assert_eq!(
+                task.problem(Duration::ZERO),
+                Some(Problem::new("ConnectionRefused", cause, "opcua: why"))
+            );
         }
     }
 }

@@ -40,6 +40,7 @@ impl Work<'_> {
             }
             due = next_poll(due, polling.interval, Instant::now());
             self.wait(session, due).await?;
+            self.discover(session).await?;
             // A server that is still starting adds its namespaces later.
             if resolved.ids.len() < self.node_count() {
                 session.read_namespaces().await?;

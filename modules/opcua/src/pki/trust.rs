@@ -26,6 +26,8 @@ pub enum Trust {
 pub enum Untrusted {
     /// It is not the one of the first connection.
     Changed(String),
+    /// It is damaged or out of date, which no setting cures.
+    Unusable(String),
     Other(String),
 }
 
@@ -45,7 +47,7 @@ impl Trust {
     ) -> Result<Certificate, Untrusted> {
         let mut chain = Certificate::split_chain(chain).take(MAX_CHAIN).map(Certificate::parse);
         let leaf = chain.next().unwrap_or_else(|| Err("it is missing".into())).map_err(|error| {
-            Untrusted::Other(format!(
+            Untrusted::Unusable(format!(
                 "the server's certificate cannot be used: {error}; give the server another"
             ))
         })?;
@@ -69,9 +71,8 @@ impl Trust {
             Self::Certificates { trusted, .. } if trusted.contains(&leaf) => Ok(leaf),
             Self::Certificates { trusted, name } => {
                 let sent: Vec<_> = chain.flatten().collect();
-                check_path(&leaf, &sent, trusted, unix)
-                    .and_then(|()| check_name(&leaf, name))
-                    .map_err(Untrusted::Other)?;
+                check_path(&leaf, &sent, trusted, unix)?;
+                check_name(&leaf, name).map_err(Untrusted::Other)?;
                 Ok(leaf)
             }
         }
@@ -83,7 +84,7 @@ fn check_path(
     sent: &[Certificate],
     trusted: &[Certificate],
     unix: Duration,
-) -> Result<(), String> {
+) -> Result<(), Untrusted> {
     let mut subject = leaf;
     let mut is_current = leaf.is_valid_at(unix);
     for intermediates in 0..MAX_CHAIN {
@@ -99,16 +100,16 @@ fn check_path(
         } else if is_current {
             return Ok(());
         } else {
-            return Err("the server's certificate or its CA has expired or is not valid yet; renew it, \
-                        or check the node's clock"
-                .into());
+            let message = "the server's certificate or its CA has expired or is not valid yet; renew it, \
+                           or check the node's clock";
+            return Err(Untrusted::Unusable(message.into()));
         }
     }
-    Err(format!(
+    Err(Untrusted::Other(format!(
         "the server's certificate, with the fingerprint {}, is neither in remote_certificate nor issued by a CA there; \
          add it or its CA to that file",
         leaf.fingerprint()
-    ))
+    )))
 }
 
 /// Without this, any device with a certificate of the plant's CA could pass for the server.
@@ -149,7 +150,8 @@ mod tests {
         }
         assert_eq!(check("issuer", "plc", &["server"], NOW), Ok(()));
         assert!(check("root", "other", &whole, NOW).unwrap_err().contains("set remote_name"));
-        assert!(check("root", "plc", &whole, Duration::ZERO).unwrap_err().contains("not valid yet"));
+        let early = check("root", "plc", &whole, Duration::ZERO).unwrap_err();
+        assert!(early.starts_with("Unusable") && early.contains("not valid yet"), "{early}");
         for (trusted, sent) in [
             ("root", &["server"][..]),
             ("client", &whole),

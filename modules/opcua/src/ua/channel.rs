@@ -196,7 +196,9 @@ impl Channel {
             return Err(Error::Oversized);
         }
         let clear = chunk.strip_suffix(rest).unwrap_or_default();
-        let decrypted = policy.decrypt(&local.key, rest)?;
+        let mut decrypted = policy.decrypt(&local.key, rest)?;
+        // The signature is verified in any case, so that the time tells nothing of what was decrypted.
+        decrypted.resize(decrypted.len().max(remote.key().size()), 0);
         let (plain, signature) = split_end(&decrypted, remote.key().size())?;
         policy.verify(remote.key(), &[clear, plain].concat(), signature)?;
         let plain = unpad(plain, local.key.size() > LARGE_KEY_BYTES)?;
@@ -348,6 +350,19 @@ mod tests {
         assert_eq!(ours.unseal_opening(&chunk), Ok(Part { request: 1, body: b"nonce".into() }));
         theirs.security.as_mut().unwrap().local = client().into();
         assert_eq!(ours.unseal_opening(&theirs.seal_opening(1, b"nonce").unwrap()), Err(check_failed()));
+    }
+
+    #[test]
+    fn invalid_rsa_padding_shows_only_in_the_signature() {
+        let policy = Policy::Basic128Rsa15;
+        let key = client().key;
+        let valid = policy.encrypt(&key.to_public_key(), b"last").unwrap();
+        let decrypted = policy.decrypt(&key, &[vec![0; key.size()], valid].concat()).unwrap();
+        assert!(decrypted.ends_with(b"last"));
+        let (mut ours, mut theirs) = ends(policy, Mode::Sign);
+        let mut chunk = theirs.seal_opening(1, b"nonce").unwrap();
+        *chunk.last_mut().unwrap() ^= 1;
+        assert_eq!(ours.unseal_opening(&chunk), Err(check_failed()));
     }
 
     #[test]

@@ -114,6 +114,15 @@ impl Offer {
     pub fn strength(&self) -> impl Ord + use<> {
         (self.policy.is_some_and(|policy| !policy.is_deprecated()), self.mode, self.policy)
     }
+
+    /// Whether the other one protects the channel better, or else the user's token.
+    pub fn is_weaker_than(&self, other: &Self) -> bool {
+        if self.strength() != other.strength() {
+            return self.strength() < other.strength();
+        }
+        // An encrypted channel protects the token by itself.
+        self.mode != Mode::SignAndEncrypt && self.token_policy < other.token_policy
+    }
 }
 
 impl Server {
@@ -126,6 +135,10 @@ impl Server {
     pub(super) fn choose(&self, endpoints: &[EndpointDescription]) -> Result<Offer> {
         let supported: Vec<_> =
             endpoints.iter().filter_map(|endpoint| Some((security(endpoint)?, endpoint))).collect();
+        if supported.is_empty() {
+            // A server that is starting may have no endpoints yet.
+            return Err(Error::Broken("the server offers no endpoint with a supported policy".into()));
+        }
         let allowed = supported
             .iter()
             .filter(|((policy, mode), _)| self.policies.contains(policy) && self.modes.contains(mode));
@@ -135,11 +148,7 @@ impl Server {
             for ((policy, mode), _) in &supported {
                 names.insert(format!("{} with {mode:?}", policy::name(*policy)));
             }
-            let names = if names.is_empty() {
-                "no supported policy".into()
-            } else {
-                Vec::from_iter(names).join(", ")
-            };
+            let names = Vec::from_iter(names).join(", ");
             return Err(Error::Refused(format!(
                 "the server offers {names}; set security_policy and security_mode to match"
             )));
@@ -272,6 +281,23 @@ mod tests {
         server.modes = vec![Mode::Sign];
         let refusal = server.choose(&[endpoint(None, Mode::None, None)]).unwrap_err().to_string();
         assert!(refusal.starts_with("the server offers None with None;"), "{refusal}");
+    }
+
+    #[test]
+    fn a_server_without_endpoints_is_no_fault_of_the_settings() {
+        assert!(matches!(server(Login::Anonymous).choose(&[]), Err(Error::Broken(_))));
+    }
+
+    #[test]
+    fn a_weaker_protection_of_the_password_is_a_downgrade() {
+        let secure = Some(Policy::Basic256Sha256);
+        let offer = |mode, token| server(password(true)).choose(&[endpoint(secure, mode, token)]).unwrap();
+        let genuine = offer(Mode::Sign, secure);
+        assert!(offer(Mode::Sign, None).is_weaker_than(&genuine));
+        assert!(offer(Mode::Sign, Some(Policy::Basic128Rsa15)).is_weaker_than(&genuine));
+        assert!(!genuine.is_weaker_than(&genuine));
+        assert!(genuine.is_weaker_than(&offer(Mode::SignAndEncrypt, None)));
+        assert!(!offer(Mode::SignAndEncrypt, None).is_weaker_than(&offer(Mode::SignAndEncrypt, secure)));
     }
 
     #[test]

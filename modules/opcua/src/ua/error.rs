@@ -20,6 +20,9 @@ pub enum Error {
     Service(StatusCode),
     /// The settings do not fit the server. The message ends with the cure.
     Refused(String),
+    /// The server, or somebody in between, offers too little security, though the settings may be right. The message
+    /// ends with the cure.
+    Insecure(String),
     /// The server's certificate is not the pinned one. The message ends with the cure.
     CertificateChanged(String),
 }
@@ -53,9 +56,10 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Broken(message) | Self::Refused(message) | Self::CertificateChanged(message) => {
-                formatter.write_str(message)
-            }
+            Self::Broken(message)
+            | Self::Refused(message)
+            | Self::Insecure(message)
+            | Self::CertificateChanged(message) => formatter.write_str(message),
             Self::Ended(status, reason) => {
                 write!(formatter, "the server has ended the connection with {}", status_name(*status))?;
                 if reason.is_empty() { Ok(()) } else { write!(formatter, " ({reason:?})") }

@@ -32,6 +32,8 @@ pub struct Client {
     batches: Rc<Batches>,
     /// The last session, until the server has confirmed its end.
     unclosed: Option<Handle>,
+    /// The endpoint of the last session, if its creation has passed all checks.
+    confirmed: Option<Offer>,
 }
 
 /// What it takes to activate a session.
@@ -49,7 +51,7 @@ pub struct Target {
 impl Client {
     /// `name` is that of the sessions, by which the server's operator can tell them apart.
     pub fn new(server: Server, name: String, socket: Rc<Socket>, store: Rc<Store>) -> Self {
-        Self { server, name, socket, store, batches: Rc::default(), unclosed: None }
+        Self { server, name, socket, store, batches: Rc::default(), unclosed: None, confirmed: None }
     }
 
     pub async fn log_in(&mut self, target: &Target) -> Result<Session> {
@@ -57,11 +59,14 @@ impl Client {
     }
 
     async fn start_session(&mut self, target: &Target) -> Result<Session> {
-        if self.unclosed.is_some() {
+        // Closing takes a login, which must not go to an endpoint that only the unprotected discovery has named.
+        if self.unclosed.is_some() && self.confirmed.as_ref() == Some(&target.offer) {
             self.close_former(target).await?;
         }
         let mut connection = self.open(target).await?;
+        self.confirmed = None;
         let timeout = self.create(&mut connection, target).await?;
+        self.confirmed = Some(target.offer.clone());
         if let Err(error) = self.activate(&mut connection, target).await {
             self.close_on(&mut connection).await;
             return Err(error);
@@ -119,14 +124,19 @@ impl Client {
         if offer.policy.is_none() && self.server.may_sign() && self.expects_signatures() {
             let message = "the server offers no signed endpoint, though it has before or its certificate is named; \
                            to go on without security, set security_policy = \"None\"";
-            return Err(Error::Refused(message.into()));
+            return Err(Error::Insecure(message.into()));
         }
         let Some(policy) = offer.policy.or(offer.token_policy) else {
+            if self.server.trust != Trust::FirstUse {
+                let message = "the server's certificate is named, and the login would not use it; \
+                               remove remote_certificate or remote_fingerprint";
+                return Err(Error::Refused(message.into()));
+            }
             return Ok(Target { offer, certificate: None });
         };
         let certificate = self.check(&offer.chain)?;
         if certificate.key_bits() < 2048 && !policy.is_deprecated() {
-            return Err(Error::Refused(
+            return Err(Error::Insecure(
                 "the server's key has less than 2,048 bits; give it a new certificate".into(),
             ));
         }
@@ -143,6 +153,7 @@ impl Client {
         let pin = || self.store.pin(&self.server.endpoint.to_string());
         self.server.trust.check(chain, pin, now).map_err(|untrusted| match untrusted {
             Untrusted::Changed(message) => Error::CertificateChanged(message),
+            Untrusted::Unusable(message) => Error::Insecure(message),
             Untrusted::Other(message) => Error::Refused(message),
         })
     }
@@ -219,11 +230,11 @@ impl Client {
                 signature.signature.as_ref(),
             )?;
             // Unlike that of the discovery, this list is signed.
-            if self.server.choose(&endpoints).is_ok_and(|offer| offer.strength() > target.offer.strength()) {
+            if self.server.choose(&endpoints).is_ok_and(|offer| target.offer.is_weaker_than(&offer)) {
                 self.close_on(connection).await;
                 let message = "the server has a more secure endpoint than its discovery has named; \
                                set security_policy and security_mode";
-                return Err(Error::Refused(message.into()));
+                return Err(Error::Insecure(message.into()));
             }
         }
         Ok(timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(self.server.session_timeout))

@@ -132,7 +132,10 @@ impl Policy {
         Ok(encrypted)
     }
 
+    /// A block with invalid padding gives random bytes, which then fail the check of the signature. If it ended the work,
+    /// the time taken would be the oracle of Bleichenbacher's attack on the private key.
     pub(super) fn decrypt(self, key: &PrivateKey, data: &[u8]) -> Result<Vec<u8>> {
+        let substitute = random(self.plain_block_bytes(&key.to_public_key()))?;
         let mut plain = Vec::new();
         for block in data.chunks(key.size()) {
             let block = match self {
@@ -140,7 +143,7 @@ impl Policy {
                 Self::Aes256Sha256RsaPss => key.oaep_decrypt::<Sha256>(block),
                 _ => key.oaep_decrypt::<Sha1>(block),
             };
-            plain.extend(block.map_err(|_| check_failed())?);
+            plain.extend(block.as_deref().unwrap_or(&substitute));
         }
         Ok(plain)
     }

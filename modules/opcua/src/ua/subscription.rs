@@ -9,7 +9,7 @@ use opcua_types::{
 };
 
 use super::connection::Ticket;
-use super::reader::Reader;
+use super::reader::{MAX_ELEMENTS, Reader};
 use super::session::results;
 use super::{Error, Result, Sample, Session, Value, status_name};
 
@@ -21,6 +21,8 @@ const CLOCK: u32 = u32::MAX;
 const CLOCK_CHANGES: u8 = 3;
 /// The longest period that is taken from a server, so that sums of durations cannot overflow.
 const MAX_PERIOD: Duration = Duration::from_hours(24 * 366);
+/// The longest period for which the first response is awaited before the subscription counts as working.
+const MAX_AWAITED_PERIOD: Duration = Duration::from_secs(30);
 
 pub struct Subscription {
     id: u32,
@@ -32,6 +34,14 @@ pub struct Subscription {
     waiting_since: Option<Instant>,
     last_response: Instant,
     clock: Clock,
+    sequence: Sequence,
+}
+
+/// Follows the numbers of the server's messages.
+#[derive(Default)]
+struct Sequence {
+    last: Option<u32>,
+    has_gap: bool,
 }
 
 /// Some servers go on with keep-alives when their sampling has stopped. Their clock then stops changing too.
@@ -47,6 +57,13 @@ struct Clock {
 pub enum Notification {
     Change(u32, Sample),
     Event(u32, Vec<Value>),
+}
+
+impl Notification {
+    /// Whether the item's queue on the server was full, so that changes are missing.
+    pub fn follows_overflow(&self) -> bool {
+        matches!(self, Self::Change(_, sample) if sample.status.overflow())
+    }
 }
 
 impl Subscription {
@@ -81,7 +98,13 @@ impl Subscription {
             waiting_since: None,
             last_response: now,
             clock,
+            sequence: Sequence::default(),
         })
+    }
+
+    /// Whether the server has responded, or may take too long with that to wait for it.
+    pub fn seems_alive(&self) -> bool {
+        self.sequence.last.is_some() || self.period > MAX_AWAITED_PERIOD
     }
 
     /// Creates monitored items, at most `batch_size` with one request, and returns the status of each.
@@ -163,6 +186,10 @@ impl Subscription {
     }
 
     async fn receive(&mut self, session: &mut Session, deadline: Instant) -> Result<Vec<Notification>> {
+        // The message after the gap has been delivered. A new subscription brings the current values of all nodes.
+        if self.sequence.has_gap {
+            return Err(Error::Broken("the server has lost notifications of the subscription".into()));
+        }
         let ticket = match self.ticket {
             Some(ticket) => ticket,
             None => self.request(session)?,
@@ -219,6 +246,11 @@ impl Subscription {
             let (kind, body) = reader.extension_object()?;
             reader.inside(body, |reader| notifications(kind.as_u32(), reader))
         })?;
+        // Each becomes a message, which takes far more memory than its bytes in the response.
+        if lists.iter().map(Vec::len).sum::<usize>() > MAX_ELEMENTS {
+            return Err(Error::Oversized);
+        }
+        self.sequence.record(sequence_number);
         // A keep-alive has no notifications, and only announces the next number.
         if !lists.is_empty() {
             self.unacknowledged = Some(sequence_number);
@@ -232,6 +264,21 @@ impl Subscription {
             self.clock.record(now);
         }
         Ok(all)
+    }
+}
+
+impl Sequence {
+    /// Records the number of a message or a keep-alive. By the standard, the next message repeats a keep-alive's number;
+    /// a server that counts on instead has lost nothing either.
+    fn record(&mut self, number: u32) {
+        // The numbers begin with 1, also when they wrap. So 0 only shows a response.
+        if let Some(last @ 1..) = self.last {
+            if number == 0 {
+                return;
+            }
+            self.has_gap |= number.saturating_sub(last) > 1;
+        }
+        self.last = Some(number);
     }
 }
 
@@ -273,6 +320,64 @@ pub fn milliseconds(duration: Duration) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Decodes a response with lists of so many changes.
+    fn decode(subscription: &mut Subscription, number: u32, lists: &[u32]) -> Result<usize> {
+        let mut body =
+            [&[0; 9][..], &number.to_le_bytes(), &[0; 8], &(lists.len() as u32).to_le_bytes()].concat();
+        for count in lists {
+            body.extend([1, 0, 0x2b, 3, 1]);
+            body.extend((4 + 5 * count).to_le_bytes());
+            body.extend(count.to_le_bytes());
+            body.extend(vec![0; 5 * *count as usize]);
+        }
+        subscription.decode(&body, Instant::now()).map(|all| all.len())
+    }
+
+    fn subscription() -> Subscription {
+        let now = Instant::now();
+        Subscription {
+            id: 0,
+            period: Duration::from_secs(3),
+            ticket: None,
+            unacknowledged: None,
+            waiting_since: None,
+            last_response: now,
+            clock: Clock { changes: 0, last_change: now, longest_pause: Duration::ZERO },
+            sequence: Sequence::default(),
+        }
+    }
+
+    #[test]
+    fn a_skipped_number_is_a_gap() {
+        for (numbers, has_gap) in [
+            (&[1, 2, 2, 2, 3][..], false),
+            (&[u32::MAX, 1, 2], false),
+            (&[0, 7, 0, 8], false),
+            (&[1, 3, 4], true),
+        ] {
+            let mut subscription = subscription();
+            assert!(!subscription.seems_alive());
+            for number in numbers {
+                assert_eq!(decode(&mut subscription, *number, &[1]), Ok(1));
+            }
+            assert!(subscription.seems_alive());
+            assert_eq!(subscription.sequence.has_gap, has_gap, "{numbers:?}");
+        }
+    }
+
+    #[test]
+    fn the_notifications_of_a_response_are_limited_together() {
+        assert_eq!(decode(&mut subscription(), 1, &[5000, 5000]), Ok(MAX_ELEMENTS));
+        assert_eq!(decode(&mut subscription(), 1, &[5000, 5001]), Err(Error::Oversized));
+    }
+
+    #[test]
+    fn an_overflow_shows_in_the_status() {
+        let change = |bits: u32| Notification::Change(0, Sample { status: bits.into(), ..Sample::default() });
+        assert!(change(0x480).follows_overflow());
+        assert!(!change(0).follows_overflow());
+    }
 
     #[test]
     fn a_clock_has_stopped_only_if_it_has_run_before() {
