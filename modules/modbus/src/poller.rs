@@ -149,7 +149,7 @@ impl Poller {
 
     fn report_problems(&mut self) {
         self.broker.set_map_error(self.source.error());
-        let mut problems = self.broker.problems(CURES);
+        let mut problems = self.broker.problems(CURES, &[]);
         let failing = problems.iter_mut().find(|problem| problem.reason == FIELDS_FAILING);
         // An inverter that sleeps at night must not roll a Release back.
         if let Some(problem) = failing

@@ -111,10 +111,18 @@ impl Gateway {
 
     fn report_problems(&mut self) {
         self.broker.set_map_error(self.source.error());
-        let mut problems = self.broker.problems(CURES);
+        let mut problems = Vec::new();
+        let mut explained = Vec::new();
+        for task in &self.tasks {
+            if let Some(problem) = task.problem(self.started.elapsed()) {
+                problems.push(problem);
+                explained.push(task.input.topic.as_str());
+            }
+        }
+        problems.extend(self.broker.problems(CURES, &explained));
         problems.extend(self.source.problem());
         problems.extend(self.store.retry());
-        problems.extend(self.tasks.iter().filter_map(|task| task.problem(self.started.elapsed())));
+
         self.reporter.set(problems);
     }
 

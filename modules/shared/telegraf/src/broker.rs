@@ -171,7 +171,8 @@ impl Broker {
     }
 
     /// What is wrong with the broker, the outbox and the devices.
-    pub fn problems(&self, cures: Cures) -> Vec<Problem> {
+    /// It leaves out the `explained` devices, for which the caller has a more exact problem.
+    pub fn problems(&self, cures: Cures, explained: &[&str]) -> Vec<Problem> {
         let size = self.image.variable("OUTBOX_BYTES");
         let names = SettingNames::variables(&size);
         let mut problems = self.publisher.client.problems(names);
@@ -194,7 +195,7 @@ impl Broker {
             problems.extend(self.client_id_loss.clone());
             problems.extend(self.retained_topics.loss.clone());
         }
-        problems.extend(self.devices.problems(cures, self.started.elapsed()));
+        problems.extend(self.devices.problems(cures, explained, self.started.elapsed()));
         problems
     }
 
@@ -431,7 +432,7 @@ mod tests {
         };
         std::fs::write(data.path().join("retained.json"), [0; 16]).unwrap();
         let mut problems =
-            Broker::open(&settings).unwrap().problems(Cures { if_unreachable: "", if_fields_fail: "" });
+            Broker::open(&settings).unwrap().problems(Cures { if_unreachable: "", if_fields_fail: "" }, &[]);
         problems.retain(|problem| problem.reason == "DataLost");
         let [id, list] = problems.as_slice() else { panic!("{problems:?}") };
         assert!(id.message == "the ID" && list.message.contains("retained.json"), "{problems:?}");

@@ -113,12 +113,16 @@ impl Devices {
         entry.health = Some(health);
     }
 
-    pub fn problems(&self, cures: Cures, now: Duration) -> Vec<Problem> {
+    /// The problems of all devices but the `explained` ones.
+    pub fn problems(&self, cures: Cures, explained: &[&str], now: Duration) -> Vec<Problem> {
         let mut known = self.0.values().filter_map(|entry| entry.health.as_ref());
         let has_values = known.any(|health| health.state <= State::Partial);
         let mut unreachable = Vec::new();
         let mut failing = Vec::new();
         for (topic, entry) in self.0.iter().filter(|(_, entry)| now >= entry.since + PATIENCE) {
+            if explained.contains(&topic.as_str()) {
+                continue;
+            }
             let Some(health) = &entry.health else {
                 // A first poll may be slow. That needs an explanation only while it keeps the poller unready.
                 if !has_values {
@@ -171,23 +175,34 @@ mod tests {
     fn a_device_is_a_problem_once_its_failure_lasts_and_until_it_is_removed() {
         let mut devices = Devices::default();
         devices.replace(&["m/1".to_owned()].into(), at(0));
-        assert_eq!(devices.problems(CURES, at(5)), []);
+        assert_eq!(devices.problems(CURES, &[], at(5)), []);
+        let all: Vec<_> = devices.0.keys().map(String::as_str).collect();
+        assert_eq!(devices.problems(CURES, &all, at(6)), []);
         let silent = "the device m/1 has not been read yet; check A";
-        assert_eq!(devices.problems(CURES, at(6)), [Problem::new("PeerUnreachable", Cause::Peer, silent)]);
+        assert_eq!(
+            devices.problems(CURES, &[], at(6)),
+            [Problem::new("PeerUnreachable", Cause::Peer, silent)]
+        );
 
         devices.set_health("m/1", health(State::Ok, &[]), at(7));
         devices.reset("m/2", at(7));
-        assert_eq!(devices.problems(CURES, at(20)), [], "another device has values");
+        assert_eq!(devices.problems(CURES, &[], at(20)), [], "another device has values");
         devices.replace(&["m/1".to_owned()].into(), at(20));
         devices.set_health("m/1", health(State::Partial, &[("a", "bad"), ("b", "bad")]), at(20));
-        assert_eq!(devices.problems(CURES, at(25)), []);
+        assert_eq!(devices.problems(CURES, &[], at(25)), []);
         let failing = "the device m/1 fails at a and others: bad; check B";
-        assert_eq!(devices.problems(CURES, at(26)), [Problem::new("FieldsFailing", Cause::Other, failing)]);
+        assert_eq!(
+            devices.problems(CURES, &[], at(26)),
+            [Problem::new("FieldsFailing", Cause::Other, failing)]
+        );
 
         devices.set_health("m/1", health(State::Unreachable, &[("meter:502", "no route")]), at(27));
         let away = "the device m/1 at meter:502 cannot be read: no route; check A";
-        assert_eq!(devices.problems(CURES, at(27)), [Problem::new("PeerUnreachable", Cause::Peer, away)]);
+        assert_eq!(
+            devices.problems(CURES, &[], at(27)),
+            [Problem::new("PeerUnreachable", Cause::Peer, away)]
+        );
         devices.replace(&BTreeSet::new(), at(28));
-        assert_eq!(devices.problems(CURES, at(40)), []);
+        assert_eq!(devices.problems(CURES, &[], at(40)), []);
     }
 }
