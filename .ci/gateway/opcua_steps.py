@@ -98,13 +98,14 @@ def certificates_come_from_secrets_and_auto_takes_the_strongest_endpoint(lab: La
 
 def readings_have_telegrafs_shape_and_their_sources_time(lab: Lab) -> None:
     tags = {"id": f"nsu={NAMESPACE};s=Level", "site": "hall"}
-    expected = {"name": "values", "tags": tags, "fields": {"Level": 0.1, "Quality": GOOD}, "timestamp": SOURCE_TIME.timestamp() * 1000}
+    milliseconds = SOURCE_TIME.timestamp() * 1000
+    expected = {"name": "values", "tags": tags, "fields": {"Level": 0.1, "Quality": GOOD}, "timestamp": milliseconds}
     assert lab.expect_value("values", "Level", 0.1) == expected
     values = {"Energy": 2**64 - 1, "Model": 'A"b', "Running": True, "Started": "2024-05-06T07:08:09Z", "Phases[2]": 3}
     for field, value in values.items():
         lab.expect_value("values", field, value)
     reading = lab.expect_value("changes", "Curve[8999]", 0.5)
-    assert reading["source_timestamp"] == SOURCE_TIME.timestamp() * 1000 and 0 <= time.time() - reading["timestamp"] / 1000 < 3600
+    assert reading["source_timestamp"] == milliseconds and 0 <= time.time() - reading["timestamp"] / 1000 < 3600
 
 
 def a_bad_value_is_named_and_never_published(lab: Lab) -> None:
