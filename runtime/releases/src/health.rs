@@ -185,13 +185,6 @@ pub(crate) struct Clock {
     starts: u64,
 }
 
-impl Clock {
-    /// The clock of a trial that was interrupted while it stood, which costs no step.
-    pub(crate) fn stopped(self) -> Self {
-        Self { seconds: self.seconds.saturating_sub(CLOCK_STEP), ..self }
-    }
-}
-
 /// What this leader has seen of the workloads during a step.
 pub(crate) struct Trial {
     /// The clock when it began to watch.
@@ -254,6 +247,12 @@ impl Trial {
         if fault.is_none()
             && let Some(why) = sample.absent_peer
         {
+            // Otherwise the starts after many power cuts would add up to the time limit.
+            if self.restarts.values().all(|restarts| restarts.last != Exit::Crash) {
+                self.before = Clock::default();
+                self.started = now;
+                self.delayed = Duration::ZERO;
+            }
             self.awaits_peer = true;
             self.ready_since = None;
             return Report::AwaitingPeer(why);
@@ -364,7 +363,23 @@ mod tests {
         let away = || Sample { absent_peer: Some("away".to_owned()), ..Sample::default() };
         let returns = |at| if (10..9000).contains(&at) { away() } else { unready_if(at < 9100) };
         assert_eq!(run(returns), (9115, true));
-        assert_eq!(run(|at| if (10..9000).contains(&at) { away() } else { unready_if(true) }), (9290, false));
+        assert_eq!(run(|at| if (10..9000).contains(&at) { away() } else { unready_if(true) }), (9300, false));
+        let starting = |at| {
+            if at >= 9000 {
+                unready_if(false)
+            } else if at % 100 < 20 {
+                unready_if(true)
+            } else {
+                away()
+            }
+        };
+        assert_eq!(run_with(|at| at % 100 == 0, starting), (9015, true));
+        let crashing = |at: u64| Sample {
+            restarts: [("p".to_owned(), Restarts { count: (at / 10).cast_signed(), last: Exit::Crash })]
+                .into(),
+            ..away()
+        };
+        assert!(!run(crashing).1);
         assert_eq!(run(|_| Sample { fault: Some("down".to_owned()), ..away() }), (300, false));
     }
 

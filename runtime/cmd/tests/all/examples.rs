@@ -355,6 +355,41 @@ async fn fleet() {
     agents.iter_mut().for_each(|agent| agent.stop());
 }
 
+/// The example's simulated controller, which ends with this value.
+struct Controller(std::process::Child);
+
+impl Controller {
+    fn start() -> Self {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/opcua/server.py");
+        Self(std::process::Command::new("python3").arg(script).spawn().unwrap())
+    }
+}
+
+impl Drop for Controller {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs asyncua and the port 4840; .ci/run runs it"]
+async fn opcua() {
+    let controller = Controller::start();
+    // The client is ready only while it has values and a broker.
+    let cluster = example("opcua", &[]).await;
+    let pods = cluster.pods().await;
+    let client = pods.list(&ListParams::default().labels("app=opcua")).await.unwrap().items.remove(0);
+    let name = client.metadata.name.unwrap();
+    let is_unreachable =
+        |pod: &k8s_openapi::api::core::v1::Pod| json!(pod.status).to_string().contains("PeerUnreachable");
+
+    drop(controller);
+    cluster.wait_for(&name, is_unreachable).await;
+    let _controller = Controller::start();
+    cluster.wait_for(&name, |pod| is_ready(pod) && !is_unreachable(pod)).await;
+}
+
 #[test]
 fn every_example_has_a_test() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
@@ -365,7 +400,18 @@ fn every_example_has_a_test() {
     names.sort();
     assert_eq!(
         names,
-        ["blue-green", "fleet", "gateway", "hello", "meter", "operator", "prune", "shop", "shop-database"],
+        [
+            "blue-green",
+            "fleet",
+            "gateway",
+            "hello",
+            "meter",
+            "opcua",
+            "operator",
+            "prune",
+            "shop",
+            "shop-database"
+        ],
         "a new example needs a test here"
     );
 }

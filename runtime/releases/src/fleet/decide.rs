@@ -397,7 +397,15 @@ pub(super) fn assign(status: &Status, observed: &Observed<'_>, name: &str, state
         if is_withdrawn && observed.spec.allow_downgrade { Vec::new() } else { status.ahead_of_good() };
     let has_nothing = status.current.is_none() && next.is_some() && candidate.is_none();
     let restriction = has_nothing.then(|| "the site waits for its wave".to_owned());
-    Assignment { candidate, awaits_wave, wanted: status.current.clone(), ahead, restriction, ..following }
+    Assignment {
+        candidate,
+        target: target.cloned(),
+        awaits_wave,
+        wanted: status.current.clone(),
+        ahead,
+        restriction,
+        ..following
+    }
 }
 
 /// The revision for a site that is pinned to a version. An old bundle gets the Release's present variables.

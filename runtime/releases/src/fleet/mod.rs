@@ -200,6 +200,7 @@ impl Fleet {
             suspended: release.spec.suspend,
             is_configured: true,
             variables: key,
+            in_rollout: None,
         };
         let status = release.update(&mut |status, now| status.plan(&desired, now)).await?;
         let before = self.prepared.take();

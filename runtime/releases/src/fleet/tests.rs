@@ -82,7 +82,10 @@ impl Cluster {
     /// One decision, and one step at each site. Returns the sites that have switched.
     fn round(&mut self) -> String {
         let (suspended, variables) = (self.spec.suspend, Ok(self.common.to_owned()));
-        self.status.plan(&Desired { generation: 1, suspended, is_configured: true, variables }, NOW);
+        self.status.plan(
+            &Desired { generation: 1, suspended, is_configured: true, variables, in_rollout: None },
+            NOW,
+        );
         for (name, state) in &mut self.sites {
             state.summary = self.statuses.get(name).map(Status::site_summary);
         }
@@ -115,6 +118,9 @@ impl Cluster {
                     Step::Waiting if window.next_opening(NOW) != Ok(None) => Report::Pending(String::new()),
                     Step::Waiting if status.awaits_wave => Report::Pending(String::new()),
                     Step::Waiting => Report::Cleared(Switch::default()),
+                    Step::Verifying if next.revision.bundle.version.ends_with("-away") => {
+                        Report::AwaitingPeer("no meter".into())
+                    }
                     Step::Verifying if is_broken => Report::Failed("it broke".into()),
                     _ => Report::Done,
                 };
@@ -425,6 +431,28 @@ fn a_site_leaves_an_abandoned_version_only_while_a_later_one_is_good() {
         cluster.settle();
         assert_eq!(cluster.versions(), expected);
     }
+}
+
+#[test]
+fn a_site_that_waits_for_a_peer_keeps_its_update_until_it_is_pinned_or_gets_another() {
+    let waiting = || {
+        let mut cluster = Cluster::running("abc");
+
+        assert_eq!(cluster.release("2.0.0-away"), ["a"]);
+        cluster.now += jiff::SignedDuration::from_hours(48);
+        assert!(cluster.settle().is_empty());
+        assert!(cluster.statuses["a"].next.as_ref().unwrap().awaits_peer);
+        assert_eq!(cluster.versions(), "111");
+        cluster
+    };
+    let mut pinned = waiting();
+    pinned.site("a").pins.insert("shop".into(), "1".into());
+    pinned.settle();
+    assert_eq!((&pinned.statuses["a"].next, pinned.statuses["a"].failed.len()), (&None, 0));
+
+    let mut corrected = waiting();
+    corrected.release("3");
+    assert_eq!(corrected.versions(), "333");
 }
 
 #[test]

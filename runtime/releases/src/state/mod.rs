@@ -208,6 +208,8 @@ pub(crate) struct Desired {
     pub(crate) is_configured: bool,
     /// The key of the site's variables, or why they cannot be read.
     pub(crate) variables: Result<String, ReleaseError>,
+    /// For a site: what the fleet still rolls out, even if the site may not begin with it now.
+    pub(crate) in_rollout: Option<Revision>,
 }
 
 impl Revision {
@@ -313,15 +315,7 @@ impl Status {
         self.configured = desired.is_configured;
         self.variables_error = desired.variables.as_ref().err().map(|error| chain(error));
         let revision = desired.variables.as_ref().ok().and_then(|variables| self.choose(variables, desired));
-        let is_wanted =
-            |next: &Update| revision.as_ref().is_some_and(|wanted| wanted.is_same(&next.revision));
-        let is_replaced = |next: &Update| revision.is_some() || self.is_withdrawn(next, desired);
-        if let Some(next) = &self.next
-            && next.awaits_peer
-            && self.fallback().is_some()
-            && !is_wanted(next)
-            && is_replaced(next)
-        {
+        if self.next.as_ref().is_some_and(|next| self.is_obsolete(next, revision.as_ref(), desired)) {
             return self.abandon(now);
         }
         match &self.next {
@@ -348,13 +342,17 @@ impl Status {
         begun.map(|message| PendingEvent::normal("Preparing", message)).unwrap_or_default()
     }
 
-    /// Whether nobody wants an update any more for which nothing else is wanted either, as when a change of the variables
-    /// is taken back. A site also loses its candidate while the rollout is stopped, which withdraws no bundle.
-    fn is_withdrawn(&self, next: &Update, desired: &Desired) -> bool {
-        let is_same_bundle = |current: &Revision| current.bundle.digest == next.revision.bundle.digest;
-        desired.variables.is_ok()
-            && !desired.suspended
-            && (self.site.is_none() || self.current.as_ref().is_some_and(is_same_bundle))
+    /// Whether an update waits for a peer although another revision is `wanted`, or none, as when a change of the variables
+    /// is taken back.
+    fn is_obsolete(&self, next: &Update, wanted: Option<&Revision>, desired: &Desired) -> bool {
+        if !next.awaits_peer || self.fallback().is_none() {
+            return false;
+        }
+        let is_in_rollout = desired.in_rollout.as_ref().is_some_and(|target| target.is_same(&next.revision));
+        match wanted {
+            Some(wanted) => !wanted.is_same(&next.revision) && wanted.bundle.refusal.is_none(),
+            None => desired.variables.is_ok() && !desired.suspended && !is_in_rollout,
+        }
     }
 
     /// Ends an update that waits for a peer, which may never return, as when its address is wrong. It has no verdict, so
@@ -364,6 +362,7 @@ impl Status {
             return Vec::new();
         };
         if let Some(next) = &mut self.next {
+            next.is_abandoned = true;
             next.begin(Step::RollingBack, None, now);
         }
         PendingEvent::normal(

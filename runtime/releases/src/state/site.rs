@@ -29,7 +29,9 @@ pub(crate) struct Assignment {
     pub(crate) is_selected: bool,
     /// The revision in the waves, if the site is to try it.
     pub(crate) candidate: Option<Revision>,
-    /// Whether the site may only prepare that one.
+    /// The revision in the waves, unless the site is pinned or held. A stopped rollout has one, but no candidate.
+    pub(crate) target: Option<Revision>,
+    /// Whether the site may only prepare its candidate.
     pub(crate) awaits_wave: bool,
     /// The revision that the site is to run without a candidate, or if it refuses that; `None`: the one that it has.
     pub(crate) wanted: Option<Revision>,
@@ -133,6 +135,7 @@ impl Status {
             |revision: &Revision| format!("{}{SEPARATOR}{own}", split_variables(&revision.variables).0);
         let at_site = |revision: &Revision| Revision { variables: with_own(revision), ..revision.clone() };
         let is_allowed = |revision: &&Revision| !self.is_downgrade_after_restore(revision);
+        let in_rollout = assignment.target.as_ref().map(at_site);
         let candidate = assignment.candidate.as_ref().filter(is_allowed).map(at_site);
         let otherwise = assignment.wanted.as_ref().filter(is_allowed);
         let otherwise = if self.has_any(&assignment.ahead) { None } else { otherwise.map(at_site) };
@@ -159,6 +162,7 @@ impl Status {
             suspended: assignment.is_suspended,
             is_configured: true,
             variables: Ok(variables),
+            in_rollout,
         };
         let is_first = self.current.is_none();
         events.extend(self.plan_update(&desired, now));

@@ -23,7 +23,13 @@ fn offer(status: &mut Status, version: &str) -> Result<(), OfferError> {
 }
 
 fn desired(variables: &str) -> Desired {
-    Desired { generation: 0, suspended: false, is_configured: false, variables: Ok(variables.into()) }
+    Desired {
+        generation: 0,
+        suspended: false,
+        is_configured: false,
+        variables: Ok(variables.into()),
+        in_rollout: None,
+    }
 }
 
 /// Runs until nothing is left to do, or a first release is overdue. Returns the steps, and the reasons of the events.

@@ -26,6 +26,9 @@ pub(crate) struct Update {
     /// Whether they have done so beyond the time limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_peer_late: bool,
+    /// Whether it is undone without having failed, because it waited for a peer and is no longer wanted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_abandoned: bool,
     /// When a pod first held the update.
     #[serde(default)]
     pub(crate) held_since: Option<Timestamp>,
@@ -132,6 +135,7 @@ impl Update {
             message: String::new(),
             awaits_peer: false,
             is_peer_late: false,
+            is_abandoned: false,
             held_since: None,
             snapshot: String::new(),
             post_hooks: None,

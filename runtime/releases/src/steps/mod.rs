@@ -173,6 +173,7 @@ impl<'a> Worker<'a> {
             suspended: release.spec.suspend,
             is_configured: release.is_configured,
             variables,
+            in_rollout: None,
         };
         release.update(&mut |status, now| status.plan(&desired, now)).await
     }
@@ -324,7 +325,15 @@ impl<'a> Worker<'a> {
                     (!changes.is_empty()).then(|| "a change of the source is being tried".to_owned());
                 Box::pin(self.record_final_state(Some(revision), change)).await?;
             }
-            Step::RollingBack => Box::pin(self.roll_back(status, next)).await?,
+            Step::RollingBack => {
+                // Nothing has failed, so there is no reason to disturb the site outside its window.
+                if next.is_abandoned
+                    && let Ok(Some(opens)) = release.window().next_opening(Timestamp::now())
+                {
+                    return Ok(Report::Pending(format!("the maintenance window opens at {opens}")));
+                }
+                Box::pin(self.roll_back(status, next)).await?;
+            }
             Step::Restoring => {
                 if let Some(previous) = status.fallback() {
                     match Box::pin(self.watch(previous, next)).await? {
@@ -334,7 +343,7 @@ impl<'a> Worker<'a> {
                                 format!("version {} is restored, but {why}", previous.bundle.version);
                             release.record(PendingEvent { is_warning: true, reason: "NotReady", message });
                         }
-                        // The version has passed its trial before, and the next one must not wait.
+                        // Nothing follows from a verdict on this version, and the next one must not wait.
                         Report::AwaitingPeer(_) => {}
                         report => return Ok(report),
                     }
@@ -477,12 +486,13 @@ impl<'a> Worker<'a> {
     fn observe_trial(&mut self, next: &Update, sample: Sample, min_ready: Duration) -> Report {
         let (limits, now) =
             (Limits { timeout: self.release.spec.ready_timeout(), min_ready }, Instant::now());
-        let clock = if next.awaits_peer { next.clock.stopped() } else { next.clock };
-        self.trial.get_or_insert_with(|| Trial::new(clock, now)).observe(sample, limits, now)
+        self.trial.get_or_insert_with(|| Trial::new(next.clock, now)).observe(sample, limits, now)
     }
 }
 
-/// What becomes of data whose deletion is requested: an open probation may go back to a release that needs it.
+/// What becomes of data whose deletion is requested: an open probation may go back to a release that needs it, and
+/// the successor of an abandoned update may need what that has written.
 fn data_deletion(status: &Status) -> DataDeletion {
-    if status.probation.is_some() { DataDeletion::Defer } else { DataDeletion::Delete }
+    let is_abandoned = status.next.as_ref().is_some_and(|next| next.is_abandoned);
+    if status.probation.is_some() || is_abandoned { DataDeletion::Defer } else { DataDeletion::Delete }
 }
