@@ -359,9 +359,10 @@ async fn fleet() {
 struct Controller(std::process::Child);
 
 impl Controller {
-    fn start() -> Self {
+    /// It keeps its certificate below `temporary`.
+    fn start(temporary: &std::path::Path) -> Self {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/opcua/server.py");
-        Self(std::process::Command::new("python3").arg(script).spawn().unwrap())
+        Self(std::process::Command::new("python3").arg(script).env("TMPDIR", temporary).spawn().unwrap())
     }
 }
 
@@ -375,7 +376,8 @@ impl Drop for Controller {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs asyncua and the port 4840; .ci/run runs it"]
 async fn opcua() {
-    let controller = Controller::start();
+    let temporary = tempfile::tempdir().unwrap();
+    let controller = Controller::start(temporary.path());
     // The client is ready only while it has values and a broker.
     let cluster = example("opcua", &[]).await;
     let pods = cluster.pods().await;
@@ -386,7 +388,7 @@ async fn opcua() {
 
     drop(controller);
     cluster.wait_for(&name, is_unreachable).await;
-    let _controller = Controller::start();
+    let _controller = Controller::start(temporary.path());
     cluster.wait_for(&name, |pod| is_ready(pod) && !is_unreachable(pod)).await;
 }
 
