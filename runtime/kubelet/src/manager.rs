@@ -292,8 +292,8 @@ impl Manager {
             inner.state.shift_deadlines(clock.offset());
             let halting = matches!(event, Event::Halt { .. });
             inner.state.apply(event, now);
-            // Read under the pod's lock, so that an older declaration never replaces a newer one.
             let pod = inner.pod.clone();
+            // Read under the pod's lock, so that an older declaration never replaces a newer one.
             self.read_declarations(&pod, &mut inner.state);
             if halting {
                 inner.interrupted = running(&inner.state);

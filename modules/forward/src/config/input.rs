@@ -16,7 +16,7 @@ use crate::http::Url;
 
 /// The readings of the images `sampan/modbus` and `sampan/opcua`.
 const TOPICS: &str = "modbus/+/+/readings,opcua/+/readings";
-const MAX_UNDELIVERED: NonZeroU16 = NonZeroU16::new(1000).expect("it is not zero");
+const MAX_UNDELIVERED: NonZeroU16 = NonZeroU16::MIN.saturating_add(1000 - 1);
 const INERT: &str = "max_reconnect_interval ping_timeout client_trace influx_parser_type json_strict \
                      tls_renegotiation_method tls_server_name tls_enable";
 /// The node's variables for handlers, which mean nothing here.

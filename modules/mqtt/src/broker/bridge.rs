@@ -213,7 +213,9 @@ impl Broker {
         // Any other response shows that the mark is understood.
         link.is_private &= !refused_mark;
         link.knows_private = true;
-        if let Some(reason) = packet.connection_code().filter(|_| link.is_refused) {
+        if link.is_refused
+            && let Some(reason) = packet.connection_code()
+        {
             return Err(Ending(code::UNSPECIFIED_ERROR, wire::reason(reason)));
         }
         let (is_present, limits) = packet.acceptance(bridge.version)?;

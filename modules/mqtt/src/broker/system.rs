@@ -79,7 +79,8 @@ impl Broker {
 
     /// The present values, if anybody wants them. It also plans the next ones.
     fn system_messages(&mut self) -> Vec<Message> {
-        let interval = self.config.sys_interval.filter(|_| self.state.routes.has_system_route());
+        let is_wanted = self.state.routes.has_system_route();
+        let interval = if is_wanted { self.config.sys_interval } else { None };
         self.system_topics_at = interval.map(|interval| self.state.now + interval);
         let Some(next) = self.system_topics_at else { return Vec::new() };
         earliest(&mut self.timer, next);

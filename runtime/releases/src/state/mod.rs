@@ -331,7 +331,6 @@ impl Status {
             {
                 (self.current, self.owed_hooks) = (Some(next.revision.clone()), next.post_hooks);
             }
-
             Some(next) if next.has_switched() => return Vec::new(),
             _ => {}
         }

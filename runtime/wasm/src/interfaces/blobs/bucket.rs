@@ -80,7 +80,6 @@ pub(super) fn created_at(file: &Metadata) -> u64 {
 impl Bucket {
     pub(super) fn new(container: &Container, name: String) -> io::Result<Self> {
         let launch = container.launched()?.clone();
-
         Ok(Self { path: root(&launch).join(file_name(&name)?), launch, name })
     }
 
