@@ -9,7 +9,7 @@ from pathlib import Path
 
 from harness import check, isolate
 from lab import SWITCH, Lab, Machine
-from stories import server, token
+from stories import CLONE, server, token
 
 REFUSED = {
     "server": "without-control-plane",
@@ -19,7 +19,9 @@ REFUSED = {
     "new project": "without-development",
     "cluster list": "without-development",
 }
-PAGE = "kubectl create deployment page --image=sampan/hello-http --port=8080"
+NO_COMPILERS = "--cfg sampan_without_compilers"
+# The program has the code of the first image. The server must compile the second.
+IMAGES = {"built-in": "sampan/hello-http", "own": "example.com/own:1"}
 
 
 def check_refusals(machine: Machine, program: Path) -> None:
@@ -27,10 +29,25 @@ def check_refusals(machine: Machine, program: Path) -> None:
     for command, feature in REFUSED.items():
         refused = machine.attempt(f"timeout 20 {program} {command}")
         check(f"{command} is refused", refused.returncode == 1 and f"`{feature}`" in refused.stdout)
+    refused = machine.attempt(f"cp {program} copy; {program} image compile --into copy")
+    check("compiling is refused", refused.returncode == 1 and NO_COMPILERS in refused.stdout)
+
+
+def import_own_image(machine: Machine, name: str) -> None:
+    """Imports the page's module with a custom section, which gives it another digest."""
+    section = bytes([0, len(name) + 1, len(name)]) + name.encode()
+    (machine.home / "own.wasm").write_bytes((CLONE / "modules/dist/hello-http.wasm").read_bytes() + section)
+    machine.run(f"sudo sampan image import {name} own.wasm")
+
+
+def check_pages(machine: Machine, addresses: list[str], when: str) -> None:
+    """Each image's pod responds."""
+    for kind, address in zip(IMAGES, addresses, strict=True):
+        check(f"the {kind} image responds {when}", bool(machine.wait(f"curl --fail --max-time 5 http://{address}:8080/", ".+")))
 
 
 def scenario(lab: Lab, build: Path) -> None:
-    """An agent joins, restarts without its server, and is upgraded."""
+    """An agent joins, gets code from its server, restarts without it, and is upgraded."""
     key = lab.work / "vendor.pem"
     program = lab.work / "installed/sampan"
     program.parent.mkdir()
@@ -42,15 +59,19 @@ def scenario(lab: Lab, build: Path) -> None:
 
     command = f"sudo {program} agent --server https://{first.address}:6443 --upgrade-key {key}.pub"
     agent = edge.start(f"{command} --token {token(first)}")
-    first.run(PAGE)
-    first.wait("kubectl rollout status deployment/page --timeout=5s")
-    address = first.run("kubectl get pods -o jsonpath={.items[0].status.podIP}")
-    check("its pod responds", bool(edge.wait(f"curl --fail --max-time 5 http://{address}:8080/", ".+")))
+    import_own_image(first, IMAGES["own"])
+    addresses = []
+    for kind, image in IMAGES.items():
+        first.run(f"kubectl create deployment {kind} --image={image} --port=8080")
+        first.wait(f"kubectl rollout status deployment/{kind} --timeout=5s")
+        addresses.append(first.run(f"kubectl get pods -l app={kind} -o jsonpath={{.items[0].status.podIP}}"))
+    check_pages(edge, addresses, "at first")
+    check("the toolbox runs", first.run("kubectl exec deployment/own -- echo ok") == "ok\n")
 
     edge.plug("down")
     lab.kill(agent)
     edge.start(command)
-    check("its pod runs again without the server", bool(edge.wait(f"curl --fail --max-time 5 http://{address}:8080/", ".+")))
+    check_pages(edge, addresses, "after a restart without the server")
     edge.plug("up")
 
     architecture = first.run("kubectl get node edge -o jsonpath={.status.nodeInfo.architecture}")
@@ -67,6 +88,7 @@ def scenario(lab: Lab, build: Path) -> None:
     first.wait("kubectl get plan edge", "Complete")
     programs = [process / "exe" for process in Path("/proc").glob("[0-9]*")]
     check("a Plan has started the build for agents", any(exe.exists() and exe.read_bytes() == changed for exe in programs))
+    check_pages(edge, addresses, "after the upgrade")
 
 
 def main(sampan: str, build: str) -> None:

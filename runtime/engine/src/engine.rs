@@ -9,10 +9,11 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock};
 
 use wasmtime::{
-    Config, Engine, InstanceAllocationStrategy, ModuleVersionStrategy, PoolingAllocationConfig, Strategy,
+    Config, Engine, InstanceAllocationStrategy, ModuleVersionStrategy, PoolingAllocationConfig,
     WasmBacktraceDetails,
 };
 
+use crate::compilers::{self, HAS_COMPILERS};
 use crate::layout::Layout;
 
 /// Whether guests run in wasmtime's interpreter Pulley: Cranelift emits no machine code for 32-bit processors.
@@ -91,7 +92,7 @@ impl Tier {
             Self::Baseline => {
                 // One engine runs the baseline code of all classes.
                 let mut config = config(EngineClass::Command);
-                config.strategy(Strategy::Winch);
+                compilers::select_baseline(&mut config);
                 config
             }
             Self::Optimised => config(class),
@@ -190,9 +191,12 @@ impl Engines {
     }
 
     /// The engine for baseline code of all classes, created at the first call; `None` if the baseline compiler does
-    /// not support this machine, as on armv7 and riscv64.
+    /// not support this machine, as on armv7 and riscv64, or if the build lacks it.
     #[must_use]
     pub fn baseline(&self) -> Option<&Engine> {
+        if !HAS_COMPILERS {
+            return None;
+        }
         self.baseline.get_or_init(|| Engine::new(&Tier::Baseline.config(EngineClass::Command)).ok()).as_ref()
     }
 

@@ -9,10 +9,12 @@ pub mod engine;
 pub mod layout;
 
 mod artifact_source;
+mod compilers;
 mod image_store;
 mod page_scan;
 mod system;
 
 pub use artifact_source::{ArtifactSource, ArtifactSourceError};
+pub use compilers::HAS_COMPILERS;
 pub use image_store::{ImageStore, OpenError};
 pub use system::NICE;

@@ -6,8 +6,9 @@
 
 use std::sync::LazyLock;
 
-use wasmtime::{Config, Enabled, Engine, Instance, Memory, Module, PoolingAllocationConfig, Store};
+use wasmtime::{Config, Enabled, Instance, Memory, Module, PoolingAllocationConfig, Store};
 
+use crate::compilers::{self, HAS_COMPILERS};
 use crate::system;
 
 /// `(module (memory (export "m") 16) (data (i32.const 0) "data"))`. Its first page is mapped from a file, as a guest's
@@ -42,10 +43,11 @@ enum ProbeError {
 /// The setting for this process's pools.
 pub(crate) fn setting() -> Enabled {
     static SETTING: LazyLock<Enabled> = LazyLock::new(|| {
-        if !system::has_page_scan() {
+        // The probe's module must be compiled.
+        if !HAS_COMPILERS || !system::has_page_scan() {
             return Enabled::No;
         }
-        match probe_engine().and_then(|engine| probe(&engine, system::page_out)) {
+        match probe_module().and_then(|module| probe(&module, system::page_out)) {
             Ok(()) => Enabled::Auto,
             Err(error) => {
                 tracing::warn!(%error, "the kernel's scan of the page map failed its probe and is turned off; HTTP handlers start more slowly");
@@ -56,8 +58,8 @@ pub(crate) fn setting() -> Enabled {
     *SETTING
 }
 
-/// An engine whose pool uses the scan and has a single small slot.
-fn probe_engine() -> Result<Engine, ProbeError> {
+/// The probe's module, in an engine whose pool uses the scan and has a single small slot.
+fn probe_module() -> Result<Module, ProbeError> {
     let mut pool = PoolingAllocationConfig::new();
     pool.total_core_instances(1)
         .total_memories(1)
@@ -71,19 +73,16 @@ fn probe_engine() -> Result<Engine, ProbeError> {
     config.memory_reservation(PROBE_MEMORY_BYTES as u64);
     config.memory_guard_size(0);
     config.consume_fuel(true);
-    // The compiler's threads would stay for as long as the node runs.
-    config.parallel_compilation(false);
     config.allocation_strategy(pool);
-    Engine::new(&config).map_err(ProbeError::Engine)
+    compilers::compile_here(config, PROBE_MODULE).map_err(ProbeError::Engine)
 }
 
 /// Checks that nothing of an instance's memory reaches the next one, also if `page_out` has moved it to swap space.
-fn probe(engine: &Engine, page_out: impl Fn(&mut [u8])) -> Result<(), ProbeError> {
-    let module = Module::from_binary(engine, PROBE_MODULE).map_err(ProbeError::Engine)?;
-    check_reset(&module, SPARSE, |_| {})?;
-    check_reset(&module, DENSE, |_| {})?;
+fn probe(module: &Module, page_out: impl Fn(&mut [u8])) -> Result<(), ProbeError> {
+    check_reset(module, SPARSE, |_| {})?;
+    check_reset(module, DENSE, |_| {})?;
     // Only a few pages are swapped out, because swap space may be on flash.
-    check_reset(&module, SPARSE, page_out)
+    check_reset(module, SPARSE, page_out)
 }
 
 /// Changes every `stride`th byte of one instance's memory, and looks for these bytes in the next instance.
@@ -122,6 +121,8 @@ mod tests {
     use std::os::unix::fs::FileExt as _;
     use std::process::Command;
 
+    use wasmtime::Engine;
+
     use super::*;
     use crate::engine::{EngineClass, Engines};
 
@@ -131,7 +132,7 @@ mod tests {
         assert!(engines.pooled());
         let handler = engines.get(EngineClass::Handler).clone();
         let async_handler = engines.get(EngineClass::AsyncHandler).clone();
-        [probe_engine().unwrap(), handler, async_handler]
+        [probe_module().unwrap().engine().clone(), handler, async_handler]
     }
 
     #[test]
@@ -143,7 +144,7 @@ mod tests {
     #[test]
     fn nothing_of_an_instances_memory_reaches_the_next() {
         for engine in pooled_engines() {
-            probe(&engine, system::page_out).unwrap();
+            probe(&Module::new(&engine, PROBE_MODULE).unwrap(), system::page_out).unwrap();
         }
     }
 
@@ -200,7 +201,7 @@ mod tests {
             panic!("the kernel did not swap the pages out");
         };
         for engine in pooled_engines() {
-            probe(&engine, swap_out).unwrap();
+            probe(&Module::new(&engine, PROBE_MODULE).unwrap(), swap_out).unwrap();
         }
     }
 }

@@ -34,4 +34,6 @@ pub use net::{HostNetwork, PodConnectivity, ResolveError, Transport};
 pub use record::Overflow;
 pub use runtime::{NodeFacts, RuntimeConfig, SelfTestError, WasmRuntime, self_test};
 pub use sampan_engine::artifact::compile_child_main;
-pub use sampan_engine::{ArtifactSource, ArtifactSourceError, ImageStore, OpenError, artifact, engine};
+pub use sampan_engine::{
+    ArtifactSource, ArtifactSourceError, HAS_COMPILERS, ImageStore, OpenError, artifact, engine,
+};

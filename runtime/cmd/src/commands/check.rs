@@ -290,7 +290,14 @@ fn pod(data_dir: &Path, budget: Budget) -> Finding {
     };
     match test() {
         Ok(facts) => {
-            let ran = format!("compiled and ran a module in {} ms", begun.elapsed().as_millis());
+            let took = begun.elapsed().as_millis();
+            let ran = if sampan_wasm::HAS_COMPILERS {
+                format!("compiled and ran a module in {took} ms")
+            } else {
+                format!(
+                    "ran a built-in module in {took} ms; this build has no compiler, so servers compile other images"
+                )
+            };
             match facts.max_pods {
                 0 => fail(what, facts.warnings.join("; ")),
                 1..FEW_PODS => warn(what, format!("{ran}; {}", facts.warnings.join("; "))),

@@ -248,6 +248,9 @@ async fn compile(store: &ImageStore, name: &str, id: &str, is_agent: bool) -> Re
             needed.div_ceil(1 << 20),
             spare >> 20
         )),
+        Err(error @ ArtifactError::NoCompiler) => print_notice(&format!(
+            "{name} is not compiled yet: {error}; a server must compile it when the first pod starts"
+        )),
         Err(error @ ArtifactError::OutOfMemory { .. }) => {
             return Err(CommandError::new(format!("{name} is stored, but cannot run here: {error}")));
         }

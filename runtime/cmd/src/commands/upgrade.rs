@@ -183,6 +183,8 @@ async fn compile(node: &NodeSettings, image: &str) -> Result<(), CommandError> {
     match images.load(image).await {
         // It is an image for Linux, or was removed meanwhile.
         Ok(_) | Err(ArtifactError::NotFound(_)) => Ok(()),
+        // The node asks a server once it runs. If its pods get no code then, the trial fails.
+        Err(ArtifactError::NoCompiler) => Ok(()),
         Err(error) => Err(CommandError::caused("the module cannot be compiled", error)),
     }
 }

@@ -6,7 +6,7 @@
 //! A large module may first be compiled by the baseline compiler. The optimising compiler follows in the background,
 //! one module at a time, and delays no compilation for which a pod waits. Baseline code also stands in if the
 //! optimising compiler does not fit into memory; it is kept until there is optimised code. Before that, the
-//! node asks its [`CodeSource`] for optimised code, and stores that as its own.
+//! node asks its [`CodeSource`] for optimised code, and stores that as its own. A build without compilers always asks.
 
 use std::collections::{HashMap, HashSet};
 use std::error::Error;
@@ -27,6 +27,7 @@ use super::{
     ArtifactError, ArtifactKind, CodeSource, CodeSourceError, Compiler, CompilerError, Digest, Flavor,
     ModuleSource, Target, shipped,
 };
+use crate::compilers::HAS_COMPILERS;
 use crate::engine::{EngineClass, Engines};
 use sampan_images::single_flight::{Joined, SingleFlight, Stage};
 
@@ -113,7 +114,7 @@ impl ArtifactCache {
         Ok(Self { inner: Arc::new(inner), in_flight: Arc::default() })
     }
 
-    /// Sets the source of code for modules that the compiler lacks the memory for. A second one is ignored.
+    /// Sets the source of code for modules that this node cannot compile. A second one is ignored.
     pub fn set_source(&self, source: Arc<dyn CodeSource>) {
         drop(self.inner.source.set(source));
     }
@@ -148,7 +149,11 @@ impl ArtifactCache {
     /// See [`ArtifactError`].
     pub async fn load(&self, module: &ModuleSource) -> Result<ArtifactKind, ArtifactError> {
         let error = match self.join(module, CompileJob::Optimised).await {
-            Err(error @ (ArtifactError::OutOfMemory { .. } | ArtifactError::NotServed { .. })) => error,
+            Err(error @ (ArtifactError::OutOfMemory { .. } | ArtifactError::NotServed { .. }))
+                if HAS_COMPILERS =>
+            {
+                error
+            }
             outcome => return outcome,
         };
         // The baseline compiler may not support the module.
@@ -313,6 +318,7 @@ impl Inner {
         let local = match self.compile_locally(module, job, stage).await {
             Ok(draft) => return self.store(draft, module, job).await,
             Err(error @ ArtifactError::OutOfMemory { .. }) if job.mode() == CompileMode::Optimised => error,
+            Err(error @ ArtifactError::NoCompiler) => error,
             Err(error) => return Err(error),
         };
         let Some(source) = self.source.get() else { return Err(local) };

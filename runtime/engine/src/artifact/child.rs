@@ -22,7 +22,7 @@ use wasmtime::Engine;
 use super::{Digest, Target};
 use super::{footprint, progress};
 use crate::engine::Tier;
-use crate::system;
+use crate::{compilers, system};
 
 /// The environment variable with a [`Target`] in JSON.
 pub(super) const TARGET_VARIABLE: &str = "SAMPAN_COMPILE_TARGET";
@@ -178,10 +178,5 @@ pub(super) fn compile(module: &mut [u8], tier: Tier, target: Option<&Target>) ->
         Some(target) => target.config(class)?,
         None => tier.config(class),
     };
-    let engine = Engine::new(&config)?;
-    if wasmparser::Parser::is_component(module) {
-        engine.precompile_component(module)
-    } else {
-        engine.precompile_module(module)
-    }
+    compilers::precompile(&Engine::new(&config)?, module)
 }

@@ -17,6 +17,7 @@ use tokio::process::{Child, Command};
 use super::child::CompileMode;
 use super::{ArtifactError, CompilerError, Digest, ModuleBytes, ModuleError, ModuleSource, Target};
 use super::{child, footprint, progress};
+use crate::compilers::HAS_COMPILERS;
 use crate::engine::Tier;
 use sampan_images::single_flight::Stage;
 
@@ -118,6 +119,9 @@ impl Compiler {
         output: &Path,
         stage: &Stage,
     ) -> Result<(), ArtifactError> {
+        if !HAS_COMPILERS {
+            return Err(ArtifactError::NoCompiler);
+        }
         match self {
             Self::InProcess => {
                 in_process(

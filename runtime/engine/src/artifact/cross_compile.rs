@@ -17,7 +17,7 @@ use crate::engine::{EngineClass, config};
 /// Why a [`CodeSource`] delivered no code.
 #[derive(Debug, thiserror::Error)]
 pub enum CodeSourceError {
-    /// There is no machine to ask, so the node reports only its own lack of memory.
+    /// There is no machine to ask, so the node reports only its own error.
     #[error("no server is available")]
     NoServer,
     /// The other machine or the transfer failed.

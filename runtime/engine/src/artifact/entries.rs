@@ -14,7 +14,7 @@
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{self, Seek as _};
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ use super::Digest;
 use super::durable;
 use super::key::NodeKey;
 use super::native::VerifiedCode;
-use crate::system;
+use crate::{compilers, system};
 
 const CODE: &str = "code";
 const MAC: &str = "mac";
@@ -60,7 +60,7 @@ impl StagedEntry {
 /// The engine's identifier as a directory name.
 pub(super) fn engine_name(engine: &Engine) -> String {
     let mut hasher = DefaultHasher::new();
-    engine.precompile_compatibility_hash().hash(&mut hasher);
+    compilers::hash_settings(engine, &mut hasher);
     format!("{:016x}", hasher.finish())
 }
 

@@ -34,7 +34,10 @@ pub enum ArtifactError {
         /// What the compiler could have, in bytes.
         spare: u64,
     },
-    /// The node lacks the memory for the compiler, and got no code from a server either.
+    /// The build lacks the compilers.
+    #[error("this sampan was built with `--cfg sampan_without_compilers`, and has no code for the module")]
+    NoCompiler,
+    /// The node lacks the compiler or the memory for it, and got no code from a server either.
     #[error("{local}; no server compiled it")]
     NotServed {
         /// The node's own error.

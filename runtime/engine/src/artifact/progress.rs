@@ -1,14 +1,14 @@
 //! The compiler's progress: its process counts the compiled functions and prints a line to
 //! standard output for each percent; the node reads the lines.
 
-use std::any::Any;
 use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use cranelift_codegen::timing::{self, Pass, Profiler};
 use sampan_cri::Progress;
 use wasmparser::{Parser, Payload};
+
+use crate::compilers;
 
 /// The prefix of a line.
 const PROGRESS_PREFIX: &str = "compiled ";
@@ -32,30 +32,17 @@ impl FunctionCount {
     }
 }
 
-/// Called by the compiler for each pass over a function.
-struct PassCounter(Arc<FunctionCount>);
-
-impl Profiler for PassCounter {
-    fn start_pass(&self, pass: Pass) -> Box<dyn Any> {
-        if pass == Pass::wasm_translate_function
-            && let Some(line) = self.0.step()
+/// From now on, counts the functions that this process compiles.
+pub(super) fn start_counting(module: &[u8]) {
+    let count = Arc::new(FunctionCount { done: AtomicU64::new(0), total: functions(module) });
+    compilers::observe_functions(move || {
+        if let Some(line) = count.step()
             && writeln!(io::stdout(), "{line}").is_err()
         {
             // The node has ended, and no longer needs the module.
             std::process::exit(1);
         }
-        Box::new(())
-    }
-}
-
-/// From now on, counts the functions that this process compiles.
-pub(super) fn start_counting(module: &[u8]) {
-    let count = Arc::new(FunctionCount { done: AtomicU64::new(0), total: functions(module) });
-    timing::set_thread_profiler(Box::new(PassCounter(count.clone())));
-    let pool = rayon::ThreadPoolBuilder::new()
-        .start_handler(move |_| drop(timing::set_thread_profiler(Box::new(PassCounter(count.clone())))));
-    // This fails if the thread pool exists already; then only this thread counts.
-    let _ = pool.build_global();
+    });
 }
 
 /// The number of functions in a module, or in a component's modules. Invalid parts are skipped: the compiler

@@ -8,6 +8,7 @@ use sampan_util::architecture::Architecture;
 use serde::{Deserialize, Serialize};
 use wasmtime::Config;
 
+use crate::compilers;
 use crate::engine::{EngineClass, config_with};
 use crate::layout::{Layout, RESERVATION_32_BITS};
 
@@ -217,10 +218,9 @@ impl Target {
         let mut config = config_with(class, self.reservation);
         config.target(self.processor.triple())?;
         for flag in &self.features {
-            // SAFETY: `check` admits only flags for processor features, and an engine compares those with its
-            // processor before it loads code.
+            // SAFETY: `check` admits only flags for processor features.
             unsafe {
-                config.cranelift_flag_enable(flag);
+                compilers::enable_processor_feature(&mut config, flag);
             }
         }
         Ok(config)

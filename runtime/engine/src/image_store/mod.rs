@@ -108,7 +108,7 @@ impl ImageStore {
         Self { puller: Arc::new(self.puller.with_cluster(cluster)), volumes, ..self }
     }
 
-    /// Sets the source of code for modules that the compiler lacks the memory for. A second one is ignored.
+    /// Sets the source of code for modules that this node cannot compile. A second one is ignored.
     pub fn set_code_source(&self, source: Arc<dyn CodeSource>) {
         self.cache.set_source(source);
     }
@@ -356,6 +356,7 @@ fn to_image_error(error: &ArtifactError, reference: &str) -> ImageError {
         ArtifactError::Refused(_) => ImageError::Unsupported { name, why: chain(error) },
         ArtifactError::Compiler(_)
         | ArtifactError::OutOfMemory { .. }
+        | ArtifactError::NoCompiler
         | ArtifactError::NotServed { .. }
         | ArtifactError::Incompatible(_)
         | ArtifactError::Damaged(_)

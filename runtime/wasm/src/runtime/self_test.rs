@@ -13,7 +13,7 @@ use sampan_cri::{
 };
 use sampan_engine::artifact::Compiler;
 use sampan_engine::engine::{EngineError, Engines};
-use sampan_engine::{ArtifactSource as _, ArtifactSourceError, ImageStore, OpenError};
+use sampan_engine::{ArtifactSource as _, ArtifactSourceError, HAS_COMPILERS, ImageStore, OpenError};
 use sampan_images::Digest;
 
 use super::node::NodeFacts;
@@ -66,8 +66,10 @@ pub async fn self_test(
     let images = Arc::new(ImageStore::open(&directory.join("images"), engines.clone(), compiler)?);
     let config = RuntimeConfig { tune_host: false, budget, ..RuntimeConfig::new(directory.join("runtime")) };
     let runtime = WasmRuntime::new(config, engines, images.clone())?;
-    // A release has the image's code, so the image alone would not start the compiler.
-    images.module(Digest::of(EMPTY_COMMAND), Bytes::from_static(EMPTY_COMMAND)).await?;
+    if HAS_COMPILERS {
+        // A release has the image's code, so the image alone would not start the compiler.
+        images.module(Digest::of(EMPTY_COMMAND), Bytes::from_static(EMPTY_COMMAND)).await?;
+    }
     let image = images.pull(IMAGE, &[]).await?;
     images.prepare(&image.id).await?;
     let sandbox = runtime.run_sandbox(sandbox(directory)).await?;

@@ -1,0 +1,33 @@
+//! The calls in a build without compilers: their settings have no effect, and each compilation fails.
+
+use std::hash::{Hash as _, Hasher};
+
+use wasmtime::{Config, Engine, Module};
+
+pub(crate) fn select_baseline(_: &mut Config) {}
+
+/// # Safety
+/// It has the signature of the call in a build with compilers.
+#[allow(unsafe_code, reason = "the callers are the same in both builds")]
+pub(crate) unsafe fn enable_processor_feature(_: &mut Config, _: &str) {}
+
+/// wasmtime has its hash only with a compiler. It compares the remaining settings when it loads code.
+pub(crate) fn hash_settings(engine: &Engine, hasher: &mut impl Hasher) {
+    wasmtime_environ::VERSION.hash(hasher);
+    std::env::consts::ARCH.hash(hasher);
+    engine.get_memory_reservation().hash(hasher);
+}
+
+pub(crate) fn precompile(_: &Engine, _: &[u8]) -> wasmtime::Result<Vec<u8>> {
+    Err(missing())
+}
+
+pub(crate) fn compile_here(_: Config, _: &[u8]) -> wasmtime::Result<Module> {
+    Err(missing())
+}
+
+pub(crate) fn observe_functions(_: impl Fn()) {}
+
+fn missing() -> wasmtime::Error {
+    wasmtime::format_err!("this build has no compiler")
+}
