@@ -262,6 +262,10 @@ async fn an_agent_is_upgraded_online_and_offline_and_keeps_one_guard() {
     ends(&vendor.upgrade(&agent, &file, &["--settle", "1s"]), 0, "was confirmed");
     ends(&run(&agent, &["health", "--allow-offline"]), 0, "1 of 1 pods ready");
     ends(&vendor.upgrade(&agent, &file, &[]), 0, "already");
+    // The signature is that of the running binary, but the file is another one.
+    let changed = std::fs::OpenOptions::new().write(true).open(&file).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&changed, b"x", 15).unwrap();
+    ends(&vendor.upgrade(&agent, &file, &[]), 1, "does not match its signature");
     assert_eq!(parent_of(serving(&agent, guard).await), guard);
     assert_eq!(vendor.path("bin/.sampan-upgrade").read_dir().unwrap().count(), 1);
     assert!(
