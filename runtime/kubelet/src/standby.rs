@@ -1,5 +1,5 @@
 //! Keeps at hand what pods need that do not exist yet: a node that stands in for their controller may have to start them
-//! without a server. Their ConfigMaps and Secrets are watched, and their images are pulled and kept from collection.
+//! without a server. Their ConfigMaps and Secrets are watched, and their images are pulled, compiled and kept from collection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -143,7 +143,9 @@ async fn pull_images(context: &Context, key: &str, pods: &[Pod]) -> Result<(), S
             // An image that is there is not checked at its registry, and causes no event.
             let name = container.image.as_deref().unwrap_or_default();
             if let Ok(Some(present)) = context.config.images.status(name).await {
-                keep(present.id);
+                keep(present.id.clone());
+                // Its code may have to come from a server, so it is not at hand without that.
+                context.config.images.prepare(&present.id).await.map_err(|error| chain(&error))?;
                 continue;
             }
             let is_never = container.image_pull_policy.as_deref() == Some("Never");

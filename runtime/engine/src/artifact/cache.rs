@@ -139,7 +139,9 @@ impl ArtifactCache {
     /// # Errors
     /// When the directory cannot be used.
     pub fn clear(&self) -> Result<(), ArtifactError> {
-        self.inner.entries.clear().map_err(ArtifactError::cache("cleaning the cache of compiled code"))
+        let entries = &self.inner.entries;
+        let cleared = if HAS_COMPILERS { entries.clear() } else { entries.clear_but_previous() };
+        cleared.map_err(ArtifactError::cache("cleaning the cache of compiled code"))
     }
 
     /// The optimised code of a module, mapped into the engine of its class; baseline code if only that compiler fits
@@ -277,7 +279,7 @@ impl Inner {
             Err(error) => Err(error),
         };
         if let Err(error) = &adopted {
-            tracing::warn!(module = %digest, error = %chain(error), "the program's compiled code cannot be used; the module is compiled");
+            tracing::warn!(module = %digest, error = %chain(error), "the program's compiled code cannot be used; the module must be compiled");
         }
         adopted.is_ok()
     }

@@ -3,13 +3,15 @@
 //!
 //! ```text
 //! <cache>/key                            the node's key
+//! <cache>/last-engine                    without compilers: the engine of the node's last start
 //! <cache>/code/<engine>/<module>/code    compiled code, mapped into the process
 //! <cache>/code/<engine>/<module>/mac     its authentication code
 //! <cache>/tmp/…                          incomplete entries
 //! ```
 //!
 //! `<engine>` identifies everything that compiled code depends on: version and settings of the
-//! engine, processor. Entries of other engines cannot be used and are removed.
+//! engine, processor. Entries of other engines cannot be used and are removed. A node without compilers keeps those of the
+//! engine before: it may fall back to that version, for which its upgraded servers no longer compile.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -35,6 +37,7 @@ const MAC: &str = "mac";
 pub(super) struct CacheEntries {
     directory: PathBuf,
     tmp: PathBuf,
+    last_engine: PathBuf,
     engine: String,
     key: NodeKey,
 }
@@ -75,7 +78,8 @@ impl CacheEntries {
         let directory = cache.join(CODE).join(&engine);
         durable::private_directory(&tmp)?;
         durable::private_directory(&directory)?;
-        Ok(Self { directory, tmp, engine, key: NodeKey::open(&cache.join("key"))? })
+        let last_engine = cache.join("last-engine");
+        Ok(Self { directory, tmp, last_engine, engine, key: NodeKey::open(&cache.join("key"))? })
     }
 
     /// Removes entries of other engines and incomplete entries.
@@ -84,9 +88,29 @@ impl CacheEntries {
     /// Those of the file system.
     pub(super) fn clear(&self) -> io::Result<()> {
         durable::empty_directory(&self.tmp)?;
+        self.remove_engines_but(&self.engine)
+    }
+
+    /// Like [`Self::clear`], but keeps the entries of the engine that ran before this one.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub(super) fn clear_but_previous(&self) -> io::Result<()> {
+        durable::empty_directory(&self.tmp)?;
+        // Without the record, any other engine may be the previous one.
+        match bounded::read_small_string(&self.last_engine) {
+            Ok(last) if last == self.engine => return Ok(()),
+            Ok(previous) => self.remove_engines_but(&previous)?,
+            Err(_) => {}
+        }
+        sampan_util::file::replace_private(&self.last_engine, self.engine.as_bytes())
+    }
+
+    /// Removes the entries of all engines but this one and `kept`.
+    fn remove_engines_but(&self, kept: &str) -> io::Result<()> {
         let Some(all) = self.directory.parent() else { return Ok(()) };
         for name in durable::names(all)? {
-            if name != self.engine.as_str() {
+            if name != self.engine.as_str() && name != kept {
                 durable::remove(&all.join(&name))?;
             }
         }
@@ -261,6 +285,24 @@ mod tests {
         assert!(!left.exists());
         assert!(!cache.path().join("code/old").exists());
         assert!(new.find(&Digest::of(b"1")).unwrap().is_none());
+    }
+
+    #[test]
+    fn without_compilers_the_code_of_two_engines_outlasts_starts_in_any_order() {
+        let cache = tempfile::tempdir().unwrap();
+        let module = Digest::of(b"1");
+        let open = |engine: &str| CacheEntries::open(cache.path(), engine.into()).unwrap();
+        let has_code = |engine: &str| cache.path().join(CODE).join(engine).join(module.hex()).exists();
+        for engine in ["first", "second"] {
+            open(engine).clear_but_previous().unwrap();
+            add(&open(engine), &module, b"code");
+        }
+        for engine in ["second", "first", "first", "second"] {
+            open(engine).clear_but_previous().unwrap();
+            assert!(has_code("first") && has_code("second"), "{engine}");
+        }
+        open("third").clear_but_previous().unwrap();
+        assert!(!has_code("first") && has_code("second"));
     }
 
     #[test]

@@ -28,5 +28,6 @@ mod real_api;
 mod resize;
 mod restarts;
 mod shutdown;
+mod standby;
 mod statics;
 mod volumes;

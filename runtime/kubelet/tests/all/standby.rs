@@ -1,0 +1,35 @@
+//! What a node holds for pods that it may have to start without a server.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use parking_lot::Mutex;
+use sampan_kubelet::standby::{Held, Standby};
+use serde_json::json;
+use tokio::sync::watch;
+
+use crate::harness::{TestNode, eventually};
+
+#[tokio::test]
+async fn an_image_on_the_disk_is_held_only_once_it_has_code() {
+    let group = |image: &str| {
+        let spec = json!({"containers": [{"name": "a", "image": image}]});
+        let pod = json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": spec});
+        (image.to_owned(), Arc::new(vec![serde_json::from_value(pod).unwrap()]))
+    };
+    let (_wanted, receiver) = watch::channel(BTreeMap::from([group("slow:1"), group("there:1")]));
+    let complete = Arc::new(Mutex::new(Vec::new()));
+    let reported = complete.clone();
+    let report = move |key: &str, held: Held| {
+        if held == Held::All {
+            reported.lock().push(key.to_owned());
+        }
+    };
+    let standby = Standby { wanted: receiver, report: Arc::new(report) };
+    let node = TestNode::start_with(|config| config.standby = Some(standby)).await;
+
+    let has_begun = || (node.images.compiling.load(SeqCst) == 1 && !complete.lock().is_empty()).then_some(());
+    eventually("one image compiles, and the other is held", has_begun, String::new).await;
+    assert_eq!(*complete.lock(), ["there:1"]);
+}
