@@ -9,6 +9,7 @@ import itertools
 import re
 import time
 from pathlib import Path
+from statistics import mean
 
 from harness import Client, Cluster, Failure, Object, failed, isolate, passed, until
 
@@ -114,16 +115,20 @@ def soak(api: Client, pid: int, options: argparse.Namespace) -> None:
         step(api, 1)
     time.sleep(INTERVAL)
     curve = Curve(pid)
-    start = peak = curve.point("start", 1)
+    start = curve.point("start", 1)
+    busy = []
     end = time.monotonic() + options.churn * 60
     for number in itertools.count(2):
         for step in churn:
             step(api, number)
         if time.monotonic() >= min(curve.due, end):
-            peak = max(peak, curve.point("churn", number))
+            busy.append(curve.point("churn", number))
         if time.monotonic() >= end:
             break
-    rest = peak
+    peak = rest = max(busy)
+    # The bounded histories of events and watches fill during the first quarter. A leak goes on after that.
+    quarter = max(1, len(busy) // 4)
+    growth = mean(busy[-quarter:]) - mean(busy[quarter : 2 * quarter] or busy)
     for _ in range(round(options.idle * 60 / INTERVAL)):
         time.sleep(INTERVAL)
         rest = curve.point("idle", number)
@@ -131,6 +136,7 @@ def soak(api: Client, pid: int, options: argparse.Namespace) -> None:
     # The server has closed the idle connection.
     api.connection.close()
     results = {
+        f"the last quarter of the churn is at most {options.growth} MiB above the second": growth <= options.growth,
         f"the peak is at most {options.peak} MiB above the start": peak - start <= options.peak,
         f"at most {options.stays} MiB have stayed": rest - start <= options.stays,
         "the metrics name no removed custom resource": "soak.example" not in api.send("GET", "/metrics")[1],
@@ -147,8 +153,10 @@ def main() -> None:
     parser.add_argument("sampan")
     parser.add_argument("--churn", type=float, default=28, help="minutes of churn")
     parser.add_argument("--idle", type=float, default=6, help="idle minutes after it")
-    parser.add_argument("--peak", type=float, default=32, help="MiB by which memory may grow during churn")
-    parser.add_argument("--stays", type=float, default=20, help="MiB that may stay after the idle minutes")
+    parser.add_argument("--growth", type=float, default=5, help="MiB by which memory may grow once it has settled")
+    # These two are a fifth above the figures in docs/benchmarks.md.
+    parser.add_argument("--peak", type=float, default=57, help="MiB by which memory may grow during churn")
+    parser.add_argument("--stays", type=float, default=25, help="MiB that may stay after the idle minutes")
     options = parser.parse_args()
     isolate()
     with Cluster("soak", options.sampan) as cluster:
