@@ -45,10 +45,16 @@ pub const DEVELOPMENT: Feature = part_unless!("without-development");
 
 impl Feature {
     /// Refuses an option or a command that needs the part, if this build lacks it.
-    // Inlined, so that the compiler drops the code behind a refusal in other crates too.
-    #[inline]
+    ///
+    /// The code after `require(…)?` stays in the binary, because the optimiser does not see that the result is an error.
+    /// To drop it, test `const { FEATURE.is_built }`, and return the [refusal](Self::refusal) otherwise.
     pub fn require(self, by: &str) -> Result<(), CommandError> {
-        if self.is_built { Ok(()) } else { Err(CommandError::new(format!("{by}: {}", self.missing()))) }
+        if self.is_built { Ok(()) } else { Err(self.refusal(by)) }
+    }
+
+    /// The error for an option or a command that needs the part, in a build that lacks it.
+    pub fn refusal(self, by: &str) -> CommandError {
+        CommandError::new(format!("{by}: {}", self.missing()))
     }
 
     /// The message for a build that lacks the part.

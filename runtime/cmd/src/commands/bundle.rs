@@ -16,10 +16,8 @@ use sampan_config::args::{BundleArgs, BundleCommand, PushArgs};
 pub(super) fn run(args: BundleArgs) -> Result<ExitCode, CommandError> {
     let text = match args.command {
         BundleCommand::Key { file } => key(&file)?,
-        BundleCommand::Make(args) => {
-            DEVELOPMENT.require("sampan bundle make")?;
-            describe(&bundle::make(&args)?)
-        }
+        BundleCommand::Make(args) if const { DEVELOPMENT.is_built } => describe(&bundle::make(&args)?),
+        BundleCommand::Make(_) => return Err(DEVELOPMENT.refusal("sampan bundle make")),
         BundleCommand::Push(args) => return push(&args).map(|()| ExitCode::SUCCESS),
         BundleCommand::Verify { file, key } => describe(&verify(&file, &key.key)?),
         BundleCommand::Sbom { file, image: None, key } => {

@@ -23,7 +23,6 @@ use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
 use sampan_base::error::{CommandError, WithContext};
-use sampan_base::features::DASHBOARD;
 use sampan_config::args::{DashboardArgs, DashboardCommand};
 use sampan_dev::api_client::Retry;
 use sampan_dev::clusters::select::Access;
@@ -41,7 +40,6 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 const MAX_BODY: u64 = 4 << 20;
 
 pub(super) fn run(args: DashboardArgs) -> Result<ExitCode, CommandError> {
-    DASHBOARD.require("sampan dashboard")?;
     if let Some(DashboardCommand::Token { role, duration }) = args.command {
         return super::dashboard_token::run(args.connection, role, duration);
     }

@@ -28,7 +28,7 @@ mod volume;
 use std::process::ExitCode;
 
 use sampan_base::error::CommandError;
-use sampan_base::features::{CONTROL_PLANE, DEVELOPMENT};
+use sampan_base::features::{CONTROL_PLANE, DASHBOARD, DEVELOPMENT};
 use sampan_base::output::print;
 use sampan_config::args::{Cli, Command};
 use sampan_config::settings::{AgentSettings, Settings};
@@ -38,22 +38,16 @@ use sampan_roles::{agent, server};
 /// Runs the command of the command line.
 pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
     match cli.command {
-        Command::Dev(args) => {
-            DEVELOPMENT.require("sampan dev")?;
-            dev::run(args)
-        }
-        Command::Cluster(args) => {
-            DEVELOPMENT.require("sampan cluster")?;
-            cluster::run(&args)
-        }
-        Command::New(args) => {
-            DEVELOPMENT.require("sampan new")?;
-            new::run(&args)
-        }
-        Command::Server(args) => {
-            CONTROL_PLANE.require("sampan server")?;
+        Command::Dev(args) if const { DEVELOPMENT.is_built } => dev::run(args),
+        Command::Dev(_) => Err(DEVELOPMENT.refusal("sampan dev")),
+        Command::Cluster(args) if const { DEVELOPMENT.is_built } => cluster::run(&args),
+        Command::Cluster(_) => Err(DEVELOPMENT.refusal("sampan cluster")),
+        Command::New(args) if const { DEVELOPMENT.is_built } => new::run(&args),
+        Command::New(_) => Err(DEVELOPMENT.refusal("sampan new")),
+        Command::Server(args) if const { CONTROL_PLANE.is_built } => {
             server::run(&Settings::server(args)?, Supervisor::System, None)
         }
+        Command::Server(_) => Err(CONTROL_PLANE.refusal("sampan server")),
         Command::Agent(args) => agent::run(&AgentSettings::new(args)?, Supervisor::System),
         Command::Get(args) => kubectl::run(&sampan_kubectl::Command::Get(args.command), args.connection),
         Command::Logs(args) => kubectl::run(&sampan_kubectl::Command::Logs(args.command), args.connection),
@@ -78,13 +72,12 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         Command::Node(args) => admin::node(args),
         Command::Certificate(args) => admin::certificate(args),
         Command::Kubeconfig(args) => kubeconfig::run(args),
-        Command::Dashboard(args) => dashboard::run(args),
+        Command::Dashboard(args) if const { DASHBOARD.is_built } => dashboard::run(args),
+        Command::Dashboard(_) => Err(DASHBOARD.refusal("sampan dashboard")),
         Command::Image(args) => image::run(args),
         Command::Bundle(args) => bundle::run(args),
-        Command::Snapshot(args) => {
-            CONTROL_PLANE.require("sampan snapshot")?;
-            snapshot::run(args)
-        }
+        Command::Snapshot(args) if const { CONTROL_PLANE.is_built } => snapshot::run(args),
+        Command::Snapshot(_) => Err(CONTROL_PLANE.refusal("sampan snapshot")),
         Command::Volume(args) => volume::run(args),
         Command::Check(args) => check::run(args),
         Command::SupportBundle(args) => support_bundle::run(args),
