@@ -33,11 +33,35 @@ def check_refusals(machine: Machine, program: Path) -> None:
     check("compiling is refused", refused.returncode == 1 and NO_COMPILERS in refused.stdout)
 
 
-def import_own_image(machine: Machine, name: str) -> None:
-    """Imports the page's module with a custom section, which gives it another digest."""
+def own_module(lab: Lab, name: str) -> Path:
+    """Writes the page's module with a custom section, which gives it another digest."""
     section = bytes([0, len(name) + 1, len(name)]) + name.encode()
-    (machine.home / "own.wasm").write_bytes((CLONE / "modules/dist/hello-http.wasm").read_bytes() + section)
-    machine.run(f"sudo sampan image import {name} own.wasm")
+    path = lab.work / f"{name}.wasm"
+    path.write_bytes((CLONE / "modules/dist/hello-http.wasm").read_bytes() + section)
+    return path
+
+
+def check_image_without_server(edge: Machine, program: Path, key: Path) -> None:
+    """An image without code keeps an offline agent from an upgrade, until a bundle brings the code."""
+    work = edge.lab.work
+    module = own_module(edge.lab, "stick")
+    imported = edge.run(f"sudo {program} image import example.com/stick:1 {module}")
+    check("an import says that the image has no code", NO_COMPILERS in imported)
+
+    update = work / "offline-update"
+    update.write_bytes(program.read_bytes()[:14] + b"\x01" + program.read_bytes()[15:])
+    laptop = edge.lab.machines["laptop"]
+    laptop.run(f"sampan upgrade sign {update} --key {key}")
+    edge.wait(f"sudo {program} health || [ $? = 3 ]", "connect")
+    upgrade = f"sudo {program} upgrade {update} --key {key}.pub --dry-run"
+    refused = edge.attempt(upgrade)
+    check("an offline upgrade is refused", refused.returncode == 1 and "example.com/stick:1" in refused.stdout, refused.stdout)
+
+    laptop.run("kubectl create deployment stick --image=example.com/stick:1 --dry-run=client -o yaml >stick.yaml")
+    options = f"--key {key} --version 1 --image example.com/stick:1={module} --compile-for $(uname -m)"
+    laptop.run(f"sampan bundle make {work}/stick.bundle stick.yaml {options}")
+    edge.run(f"sudo {program} bundle apply {work}/stick.bundle --key {key}.pub")
+    check("with a bundle's code it passes", "passed all checks" in edge.run(upgrade))
 
 
 def check_pages(machine: Machine, addresses: list[str], when: str) -> None:
@@ -59,7 +83,7 @@ def scenario(lab: Lab, build: Path) -> None:
 
     command = f"sudo {program} agent --server https://{first.address}:6443 --upgrade-key {key}.pub"
     agent = edge.start(f"{command} --token {token(first)}")
-    import_own_image(first, IMAGES["own"])
+    first.run(f"sudo sampan image import {IMAGES['own']} {own_module(lab, 'own')}")
     addresses = []
     for kind, image in IMAGES.items():
         first.run(f"kubectl create deployment {kind} --image={image} --port=8080")
@@ -72,6 +96,7 @@ def scenario(lab: Lab, build: Path) -> None:
     lab.kill(agent)
     edge.start(command)
     check_pages(edge, addresses, "after a restart without the server")
+    check_image_without_server(edge, program, key)
     edge.plug("up")
 
     architecture = first.run("kubectl get node edge -o jsonpath={.status.nodeInfo.architecture}")

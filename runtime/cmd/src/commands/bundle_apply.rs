@@ -7,9 +7,10 @@ use sampan_bundle::{Bundle, Contents, PublicKey, Store};
 use sampan_images::Library;
 use sampan_pki::MachineRole;
 use sampan_releases::{Inbox, Permission};
+use sampan_wasm::artifact::{ArtifactError, Target, copy_own_code};
 
 use sampan_base::error::{CommandError, WithContext};
-use sampan_base::output::print;
+use sampan_base::output::{print, print_notice};
 use sampan_config::args::ApplyOptions;
 use sampan_dev::selected_dir;
 
@@ -47,6 +48,7 @@ pub(super) fn run(
             &data_dir,
             if contents.version.is_some() { KnownTags::Keep } else { KnownTags::Move },
         )?;
+        adopt_code(&bundle, &data_dir)?;
         discard(&store, &|other| other.contents.name == *name && other.digest != bundle.digest);
         print(&describe(contents));
         print("The images are imported. Apply the bundle on a server, too: it has the manifests.\n");
@@ -107,6 +109,39 @@ fn import(bundle: &Bundle, data_dir: &Path, known: KnownTags) -> Result<(), Comm
                 .copy_image_from(&bundle.library().with_context(failed)?, name)
                 .with_context(failed)?;
             held.ok_or_else(|| CommandError::new(format!("image {name} is not in the bundle")))?;
+        }
+    }
+    Ok(())
+}
+
+/// Takes the bundle's code for those modules of an agent that have none. Its pods may have to start before a server installs
+/// the release.
+fn adopt_code(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
+    let Some(target) = Target::of_this_node() else { return Ok(()) };
+    let images = data_dir.join("images");
+    let mut lacking = Vec::new();
+    for code in &bundle.contents.compiled {
+        if code.engine == target.variant()
+            && !copy_own_code(&images, &code.module, &target, Path::new("/dev/null"))
+        {
+            lacking.push(code);
+        }
+    }
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    // The node will run it as native code, and the store may have had the file since an earlier bundle.
+    bundle.verify().with_context(|| "the stored bundle is damaged".to_owned())?;
+    let store = super::image::store(&images)?;
+    let runtime = sampan_base::runtime::current_thread()?;
+    for code in lacking {
+        match runtime.block_on(store.adopt_code(&code.module, &bundle.path(&code.path))) {
+            // A tag that the node has already keeps its image until the release switches.
+            Ok(()) | Err(ArtifactError::NotFound(_)) => {}
+            Err(error @ ArtifactError::Incompatible(_)) => print_notice(&error.to_string()),
+            Err(error) => {
+                return Err(CommandError::caused("the bundle's compiled code cannot be stored", error));
+            }
         }
     }
     Ok(())

@@ -222,7 +222,7 @@ fn full_name(name: &str) -> String {
 }
 
 /// The image store with the compiler.
-fn store(images: &Path) -> Result<ImageStore, CommandError> {
+pub(super) fn store(images: &Path) -> Result<ImageStore, CommandError> {
     let engines = Engines::new()
         .with_context(|| "WebAssembly cannot run here; 'sampan check' tells more".to_owned())?;
     ImageStore::open_shared(images, engines, Compiler::this_program())

@@ -6,14 +6,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use sampan_bundle::{PrivateKey, PublicKey};
-use sampan_images::Digest;
+use sampan_images::{Digest, Library};
 use sampan_upgrade::{
     Directory, Downgrade, Offline, Options, Signed, Source, State, Upgrade, UpgradeError, Upgrader, control,
     signature_of,
 };
-use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::ArtifactError;
 use sampan_wasm::engine::Engines;
+use sampan_wasm::{HAS_COMPILERS, ImageStore};
 
 use super::print;
 use crate::owner::become_owner_of_upgrades;
@@ -170,17 +170,49 @@ pub(super) fn trial(args: UpgradeTrialArgs) -> Result<ExitCode, CommandError> {
     store::check_format(&node.data_dir, node.level)?;
     match args.compile {
         Some(image) => sampan_base::runtime::current_thread()?.block_on(compile(&node, &image))?,
-        None if has_pods => self_test(&node)?,
+        None if has_pods => {
+            self_test(&node)?;
+            if !HAS_COMPILERS {
+                sampan_base::runtime::current_thread()?.block_on(check_code_if_offline(&node))?;
+            }
+        }
         None => {}
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn compile(node: &NodeSettings, image: &str) -> Result<(), CommandError> {
+fn open_images(node: &NodeSettings) -> Result<ImageStore, CommandError> {
     let engines = Engines::new().with_context(|| "WebAssembly cannot run here".to_owned())?;
-    let images = ImageStore::open_shared(&node.data_dir.join("images"), engines, node.compiler.clone())
-        .with_context(|| "the images cannot be used".to_owned())?;
-    match images.load(image).await {
+    ImageStore::open_shared(&node.data_dir.join("images"), engines, node.compiler.clone())
+        .with_context(|| "the images cannot be used".to_owned())
+}
+
+/// A build without compilers needs a server for each image whose code it lacks. The trial would notice that only for
+/// pods that run, and not for a CronJob.
+async fn check_code_if_offline(node: &NodeSettings) -> Result<(), CommandError> {
+    let status = control::call(&Directory::new(&node.data_dir), control::Request::Status).await;
+    if !status.is_ok_and(|status| status.offline) {
+        return Ok(());
+    }
+    let images = open_images(node)?;
+    let stored = images.library().list().with_context(|| "the images cannot be listed".to_owned())?;
+    for image in stored {
+        // The program has the code of these.
+        if Library::built_in().any(|built_in| built_in.info.id == image.info.id) {
+            continue;
+        }
+        if let Err(error @ ArtifactError::NoCompiler) = images.load(&image.info.id).await {
+            let name = image.info.names.first().unwrap_or(&image.info.id);
+            return Err(CommandError::new(format!(
+                "image {name}: {error}; upgrade while a server is connected, or remove the image"
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn compile(node: &NodeSettings, image: &str) -> Result<(), CommandError> {
+    match open_images(node)?.load(image).await {
         // It is an image for Linux, or was removed meanwhile.
         Ok(_) | Err(ArtifactError::NotFound(_)) => Ok(()),
         // The node asks a server once it runs. If its pods get no code then, the trial fails.
