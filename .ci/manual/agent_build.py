@@ -5,6 +5,7 @@ agent_build.py SAMPAN AGENT_BUILD
 
 import shutil
 import sys
+import time
 from pathlib import Path
 
 from harness import check, isolate
@@ -55,7 +56,7 @@ def check_image_without_server(edge: Machine, program: Path, key: Path) -> None:
     edge.wait(f"sudo {program} health || [ $? = 3 ]", "connect")
     upgrade = f"sudo {program} upgrade {update} --key {key}.pub --dry-run"
     refused = edge.attempt(upgrade)
-    check("an offline upgrade is refused", refused.returncode == 1 and "example.com/stick:1" in refused.stdout, refused.stdout)
+    check("an offline upgrade is refused", refused.returncode == 1 and "example.com/stick:1" in refused.stdout)
 
     laptop.run("kubectl create deployment stick --image=example.com/stick:1 --dry-run=client -o yaml >stick.yaml")
     options = f"--key {key} --version 1 --image example.com/stick:1={module} --compile-for $(uname -m)"
@@ -92,6 +93,8 @@ def scenario(lab: Lab, build: Path) -> None:
     check_pages(edge, addresses, "at first")
     check("the toolbox runs", first.run("kubectl exec deployment/own -- echo ok") == "ok\n")
 
+    # A node stores the servers' changes only every five seconds.
+    time.sleep(10)
     edge.plug("down")
     lab.kill(agent)
     edge.start(command)
