@@ -126,7 +126,7 @@ def soak(api: Client, pid: int, options: argparse.Namespace) -> None:
         if time.monotonic() >= end:
             break
     peak = rest = max(busy)
-    # The bounded histories of events and watches fill during the first quarter. A leak goes on after that.
+    # The heap reaches its usual size during the first quarter. A leak goes on after that.
     quarter = max(1, len(busy) // 4)
     growth = mean(busy[-quarter:]) - mean(busy[quarter : 2 * quarter] or busy)
     for _ in range(round(options.idle * 60 / INTERVAL)):

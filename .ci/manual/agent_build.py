@@ -42,6 +42,13 @@ def own_module(lab: Lab, name: str) -> Path:
     return path
 
 
+def changed_binary(program: Path) -> bytes:
+    """Another binary of the same version: a byte in the padding of its ELF header differs."""
+    changed = bytearray(program.read_bytes())
+    changed[15] ^= 1
+    return bytes(changed)
+
+
 def check_image_without_server(edge: Machine, program: Path, key: Path) -> None:
     """An image without code keeps an offline agent from an upgrade, until a bundle brings the code."""
     work = edge.lab.work
@@ -50,9 +57,10 @@ def check_image_without_server(edge: Machine, program: Path, key: Path) -> None:
     check("an import says that the image has no code", NO_COMPILERS in imported)
 
     update = work / "offline-update"
-    update.write_bytes(program.read_bytes()[:14] + b"\x01" + program.read_bytes()[15:])
+    update.write_bytes(changed_binary(program))
     laptop = edge.lab.machines["laptop"]
     laptop.run(f"sampan upgrade sign {update} --key {key}")
+    # The agent takes some seconds to notice that it is offline. `health` then exits with 3.
     edge.wait(f"sudo {program} health || [ $? = 3 ]", "connect")
     upgrade = f"sudo {program} upgrade {update} --key {key}.pub --dry-run"
     refused = edge.attempt(upgrade)
@@ -62,7 +70,7 @@ def check_image_without_server(edge: Machine, program: Path, key: Path) -> None:
     options = f"--key {key} --version 1 --image example.com/stick:1={module} --compile-for $(uname -m)"
     laptop.run(f"sampan bundle make {work}/stick.bundle stick.yaml {options}")
     edge.run(f"sudo {program} bundle apply {work}/stick.bundle --key {key}.pub")
-    check("with a bundle's code it passes", "passed all checks" in edge.run(upgrade))
+    check("the upgrade passes its checks once a bundle has brought the code", "passed all checks" in edge.run(upgrade))
 
 
 def check_pages(machine: Machine, addresses: list[str], when: str) -> None:
@@ -104,9 +112,7 @@ def scenario(lab: Lab, build: Path) -> None:
 
     architecture = first.run("kubectl get node edge -o jsonpath={.status.nodeInfo.architecture}")
     version = first.run("sampan --version").split()[1]
-    # A byte in the padding of the ELF header makes it another binary of the same version.
-    changed = bytearray(build.read_bytes())
-    changed[15] ^= 1
+    changed = changed_binary(build)
     update = lab.work / f"sampan-{architecture}-agent"
     update.write_bytes(changed)
     first.run(f"sampan upgrade sign {update} --key {key}")

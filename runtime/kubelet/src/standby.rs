@@ -144,7 +144,7 @@ async fn pull_images(context: &Context, key: &str, pods: &[Pod]) -> Result<(), S
             let name = container.image.as_deref().unwrap_or_default();
             if let Ok(Some(present)) = context.config.images.status(name).await {
                 keep(present.id.clone());
-                // Its code may have to come from a server, so it is not at hand without that.
+                // The node may need a server to compile the image, so it gets the code now.
                 context.config.images.prepare(&present.id).await.map_err(|error| chain(&error))?;
                 continue;
             }
