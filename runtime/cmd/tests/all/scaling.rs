@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Service;
 use kube::api::{Api, PostParams};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::cluster::{Cluster, TEST_TIMEOUT};
 
@@ -28,8 +29,7 @@ async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut
     tokio::time::timeout(TEST_TIMEOUT, asking).await.unwrap_or_else(|_| panic!("{what}: not in time"))
 }
 
-async fn get(address: &str) -> std::io::Result<String> {
-    let mut stream = tokio::net::TcpStream::connect((address, 8080)).await?;
+async fn get(mut stream: TcpStream) -> std::io::Result<String> {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n").await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
@@ -70,18 +70,21 @@ async fn the_first_request_brings_the_first_pod_and_silence_takes_it() {
     })
     .await;
     let replicas = || async { deployments.get("web").await.unwrap().spec.unwrap().replicas };
-    let asked = async || {
-        assert_eq!(replicas().await, Some(0));
-        let answer = tokio::time::timeout(TEST_TIMEOUT, get(&address)).await.unwrap().unwrap();
+    let connect = || TcpStream::connect((address.as_str(), 8080));
+    let asked = async |stream| {
+        let answer = tokio::time::timeout(TEST_TIMEOUT, get(stream)).await.unwrap().unwrap();
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
         assert_eq!(replicas().await, Some(1));
     };
-    asked().await;
+    assert_eq!(replicas().await, Some(0));
+    // The node sees the mark later than the API has it, and refuses connections until then.
+    let first = until("the node accepts a connection", || async { connect().await.ok() }).await;
+    asked(first).await;
     until("nobody asks, and no pod is left", || async {
         (replicas().await == Some(0)).then_some(())?;
         let left = cluster.pods().await.list(&kube::api::ListParams::default()).await.ok()?;
         left.items.is_empty().then_some(())
     })
     .await;
-    asked().await;
+    asked(connect().await.unwrap()).await;
 }
