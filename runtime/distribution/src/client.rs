@@ -401,8 +401,9 @@ impl CodeSource for Client {
             return Err(CodeSourceError::NoServer);
         }
         let _stream = self.streams.acquire().await;
-        self.fetch_code(module, target, base, output, stage)
-            .await
-            .map_err(|error| CodeSourceError::Failed(error.into()))
+        self.fetch_code(module, target, base, output, stage).await.map_err(|error| match error {
+            Error::Unsupported(why) => CodeSourceError::Refused(why),
+            error => CodeSourceError::Failed(error.into()),
+        })
     }
 }

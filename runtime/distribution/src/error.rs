@@ -19,7 +19,7 @@ pub enum Error {
     /// No server has it.
     #[error("no server has it")]
     NotFound,
-    /// The image is not for WebAssembly.
+    /// The image is not for WebAssembly, or the compiler refuses its module.
     #[error("{0}")]
     Unsupported(String),
     /// Any other error.

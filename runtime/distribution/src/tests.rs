@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use async_trait::async_trait;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use sampan_cri::{ImageError, PullCredentials};
+use sampan_cri::{ImageError, ImageService as _, PullCredentials};
 use sampan_engine::ImageStore;
 use sampan_engine::artifact::{CodeSource as _, Compiler, CompilerProcess, Target};
 use sampan_engine::engine::Engines;
@@ -385,6 +385,22 @@ async fn a_server_compiles_once_and_says_why_it_cannot() {
         node.small_store(&small.serve(without_memory(), None)).load(&id.to_string()).await.err().unwrap();
     let error = sampan_util::error::chain(&error);
     assert!(error.contains("no server compiled it: the server needs about"), "{error}");
+}
+
+#[tokio::test]
+async fn a_module_that_the_servers_compiler_refuses_fails_as_it_does_on_the_server() {
+    let (server, node) = (Machine::new(), Machine::new());
+    let invalid = wat::parse_str(r#"(module (func (export "_start") (i32.const 1)))"#).unwrap();
+    let id = server.import("app", &invalid).to_string();
+    node.import("app", &invalid);
+    let images = server.directory.path().join("images");
+    let on_server = ImageStore::open_shared(&images, Engines::new().unwrap(), Compiler::InProcess).unwrap();
+    let expected = on_server.prepare(&id).await.unwrap_err();
+
+    let on_node = node.small_store(&server.serve(Compiler::InProcess, None));
+    let error = on_node.prepare(&id).await.unwrap_err();
+    assert!(matches!(error, ImageError::Unsupported { .. }), "{error}");
+    assert_eq!(error.to_string(), expected.to_string());
 }
 
 #[tokio::test(start_paused = true)]

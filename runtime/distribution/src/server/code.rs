@@ -252,6 +252,7 @@ fn for_node(error: &ArtifactError) -> Error {
             needed.div_ceil(1 << 20),
             spare >> 20
         )),
+        ArtifactError::Refused(why) => Error::Unsupported(why.clone()),
         other => Error::Failed(format!("on the server, {}", chain(other))),
     }
 }

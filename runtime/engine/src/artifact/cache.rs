@@ -338,6 +338,7 @@ impl Inner {
                 Err(error) => Arc::new(error),
             },
             Err(CodeSourceError::Failed(error)) => error.into(),
+            Err(CodeSourceError::Refused(why)) => return Err(ArtifactError::Refused(why)),
             Err(CodeSourceError::NoServer) => return Err(local),
         };
         tracing::warn!(module = %module.digest, why = chain(&cause), "no server compiled the module");

@@ -20,6 +20,9 @@ pub enum CodeSourceError {
     /// There is no machine to ask, so the node reports only its own error.
     #[error("no server is available")]
     NoServer,
+    /// The other machine's compiler refuses the module, with this diagnostic.
+    #[error("{0}")]
+    Refused(String),
     /// The other machine or the transfer failed.
     #[error(transparent)]
     Failed(Box<dyn std::error::Error + Send + Sync>),
