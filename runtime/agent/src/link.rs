@@ -59,6 +59,8 @@ pub struct LinkConfig {
 pub struct Connected {
     /// The server's name.
     pub server: String,
+    /// The server's version.
+    pub version: String,
     /// The server's key.
     pub key: KeyId,
     /// The server's address.

@@ -158,6 +158,7 @@ impl Service {
             state.generation += 1;
             state.connected = Some(Connected {
                 server: self.node.clone(),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
                 // There is no connection, and this key is not shown anywhere.
                 key: KeyId([0; 32]),
                 remote: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),

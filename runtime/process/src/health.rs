@@ -238,7 +238,10 @@ async fn status(SocketState { settings, health, supervisor }: &SocketState) -> S
         status.problems.push(problem);
         return status;
     }
-    status.offline = link.is_some_and(|link| link.borrow().connected.is_none());
+    if let Some(link) = link {
+        status.server_version = link.borrow().connected.as_ref().map(|server| server.version.clone());
+        status.offline = status.server_version.is_none();
+    }
     if !supervisor.is_ready() {
         status.problems.push("it is starting, waiting for other machines, or stopping".to_owned());
     }

@@ -59,6 +59,8 @@ pub struct Status {
     pub is_damaged: bool,
     /// Whether it is an agent without a connection to a server.
     pub offline: bool,
+    /// The version of the server that an agent is connected to. Version 0.5.0 does not report it.
+    pub server_version: Option<String>,
     /// The pods of its node that are meant to run.
     pub pods: Vec<Pod>,
     /// The names of those that report a problem with their own settings. The warnings have the problems.

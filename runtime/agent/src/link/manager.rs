@@ -173,6 +173,7 @@ impl LinkManager {
         }
         let connected = Connected {
             server: peer.name,
+            version: connection.build().to_owned(),
             key: peer.key,
             remote: connection.remote(),
             quic: connection.is_quic(),

@@ -43,8 +43,14 @@ impl Uplink {
             self.state.send_modify(|state| {
                 let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
                 let since = jiff::Timestamp::now();
-                state.connected =
-                    Some(Connected { server: "a".into(), key: KeyId([0; 32]), remote, quic: true, since });
+                state.connected = Some(Connected {
+                    server: "a".into(),
+                    version: String::new(),
+                    key: KeyId([0; 32]),
+                    remote,
+                    quic: true,
+                    since,
+                });
                 state.generation += 1;
             });
             loop {

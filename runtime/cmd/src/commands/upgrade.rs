@@ -26,6 +26,7 @@ use sampan_config::settings::{AgentSettings, NodeSettings, Settings};
 use sampan_dev::selected_dir;
 use sampan_roles::server::store;
 
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 const DEFAULT_KEY: &str = "/etc/sampan/bundle.pub";
 const ROLLED_BACK: u8 = 2;
 const PENDING: u8 = 3;
@@ -173,7 +174,7 @@ pub(super) fn trial(args: UpgradeTrialArgs) -> Result<ExitCode, CommandError> {
         None if has_pods => {
             self_test(&node)?;
             if !HAS_COMPILERS {
-                sampan_base::runtime::current_thread()?.block_on(check_code_if_offline(&node))?;
+                sampan_base::runtime::current_thread()?.block_on(check_code(&node))?;
             }
         }
         None => {}
@@ -187,11 +188,16 @@ fn open_images(node: &NodeSettings) -> Result<ImageStore, CommandError> {
         .with_context(|| "the images cannot be used".to_owned())
 }
 
-/// A build without compilers needs a server for each image whose code it lacks. The trial would notice that only for
-/// pods that run, and not for a CronJob.
-async fn check_code_if_offline(node: &NodeSettings) -> Result<(), CommandError> {
+/// Whether the running agent is known to have no server that compiles for this version.
+fn lacks_compiling_server(status: &control::Status) -> bool {
+    status.offline || status.server_version.as_deref().is_some_and(|version| version != VERSION)
+}
+
+/// A build without compilers needs a server of its version for each image whose code it lacks. The trial would notice
+/// that only for pods that run, and not for a CronJob.
+async fn check_code(node: &NodeSettings) -> Result<(), CommandError> {
     let status = control::call(&Directory::new(&node.data_dir), control::Request::Status).await;
-    if !status.is_ok_and(|status| status.offline) {
+    if !status.is_ok_and(|status| lacks_compiling_server(&status)) {
         return Ok(());
     }
     let images = open_images(node)?;
@@ -204,7 +210,7 @@ async fn check_code_if_offline(node: &NodeSettings) -> Result<(), CommandError> 
         if let Err(error @ ArtifactError::NoCompiler) = images.load(&image.info.id).await {
             let name = image.info.names.first().unwrap_or(&image.info.id);
             return Err(CommandError::new(format!(
-                "image {name}: {error}; upgrade while a server is connected, or remove the image"
+                "image {name}: {error}; upgrade while a server of version {VERSION} is connected, or remove the image"
             )));
         }
     }
@@ -240,6 +246,19 @@ fn self_test(node: &NodeSettings) -> Result<(), CommandError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_server_of_the_new_version_compiles_for_it() {
+        let connected_to = |version: Option<&str>| control::Status {
+            server_version: version.map(str::to_owned),
+            ..control::Status::default()
+        };
+        assert!(lacks_compiling_server(&control::Status { offline: true, ..control::Status::default() }));
+        assert!(lacks_compiling_server(&connected_to(Some("0.0.1"))));
+        assert!(!lacks_compiling_server(&connected_to(Some(VERSION))));
+        // An agent of 0.5.0 does not name its server's version.
+        assert!(!lacks_compiling_server(&connected_to(None)));
+    }
 
     #[test]
     fn the_signature_lies_beside_the_binary() {

@@ -250,6 +250,8 @@ async fn an_agent_is_upgraded_online_and_offline_and_keeps_one_guard() {
     create(&client, &agent, web()).await;
     ready(&client, &agent, "web").await;
     let guard = serving(&agent, 0).await;
+    let status = control::call(&Directory::new(&agent.data_dir()), Request::Status).await.unwrap();
+    assert_eq!(status.server_version.as_deref(), Some(env!("CARGO_PKG_VERSION")));
     ends(&vendor.upgrade(&agent, &vendor.copy("one"), &["--settle", "1s"]), 0, "was confirmed");
     ends(&run(&agent, &["health"]), 0, "1 of 1 pods ready");
 

@@ -378,6 +378,7 @@ mod tests {
         assert_eq!(renewal_urls(&link, &before), ["https://10.0.0.7:6443", "https://old:6443"]);
         link.connected = Some(sampan_agent::Connected {
             server: "a".to_owned(),
+            version: String::new(),
             key: sampan_transport::KeyId([1; 32]),
             remote: "192.0.2.1:6443".parse().unwrap(),
             quic: true,
