@@ -137,6 +137,7 @@ async fn pull_images(context: &Context, key: &str, pods: &[Pod]) -> Result<(), S
     let keep = |id: String| {
         context.next_images.lock().entry(key.to_owned()).or_default().insert(id);
     };
+    let mut on_disk = Vec::new();
     for pod in pods {
         let Some(pod_spec) = spec::spec(pod) else { continue };
         for container in pod_spec.init_containers.iter().flatten().chain(&pod_spec.containers) {
@@ -144,8 +145,7 @@ async fn pull_images(context: &Context, key: &str, pods: &[Pod]) -> Result<(), S
             let name = container.image.as_deref().unwrap_or_default();
             if let Ok(Some(present)) = context.config.images.status(name).await {
                 keep(present.id.clone());
-                // The node may need a server to compile the image, so it gets the code now.
-                context.config.images.prepare(&present.id).await.map_err(|error| chain(&error))?;
+                on_disk.push(present.id);
                 continue;
             }
             let is_never = container.image_pull_policy.as_deref() == Some("Never");
@@ -160,6 +160,11 @@ async fn pull_images(context: &Context, key: &str, pods: &[Pod]) -> Result<(), S
             let files = image::ensure_volume(context, pod, &source).await.map_err(|error| chain(&error))?;
             keep(volume_id(&files.file_name().unwrap_or_default().to_string_lossy()));
         }
+    }
+    // The node may need a server to compile an image, so it gets the code now. This comes last, because an image without
+    // code must not leave the others open to collection.
+    for id in on_disk {
+        context.config.images.prepare(&id).await.map_err(|error| chain(&error))?;
     }
     Ok(())
 }

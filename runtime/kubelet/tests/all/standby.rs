@@ -14,7 +14,8 @@ use crate::harness::{TestNode, eventually};
 #[tokio::test]
 async fn an_image_on_the_disk_is_held_only_once_it_has_code() {
     let group = |image: &str| {
-        let spec = json!({"containers": [{"name": "a", "image": image}]});
+        let second = format!("absent-beside-{image}");
+        let spec = json!({"containers": [{"name": "a", "image": image}, {"name": "b", "image": second}]});
         let pod = json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": spec});
         (image.to_owned(), Arc::new(vec![serde_json::from_value(pod).unwrap()]))
     };
@@ -32,4 +33,6 @@ async fn an_image_on_the_disk_is_held_only_once_it_has_code() {
     let has_begun = || (node.images.compiling.load(SeqCst) == 1 && !complete.lock().is_empty()).then_some(());
     eventually("one image compiles, and the other is held", has_begun, String::new).await;
     assert_eq!(*complete.lock(), ["there:1"]);
+    // The image without code has not held up the other image of its group.
+    assert!(node.images.pulled.lock().iter().any(|name| name == "absent-beside-slow:1"));
 }
