@@ -196,9 +196,17 @@ impl Directory {
 
     /// Puts back the code that the new version has removed. What is lost is compiled again.
     pub(crate) fn restore_code(&self) {
-        for engine in fs::read_dir(self.data_dir.join(KEPT_CODE)).into_iter().flatten().flatten() {
-            // This fails if the engine still has its code.
-            drop(fs::rename(engine.path(), self.data_dir.join(CODE).join(engine.file_name())));
+        let entries = |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().flatten();
+        for engine in entries(self.data_dir.join(KEPT_CODE)) {
+            let target = self.data_dir.join(CODE).join(engine.file_name());
+            // This fails if the engine still has code.
+            if fs::rename(engine.path(), &target).is_ok() {
+                continue;
+            }
+            // The new version removes the code of modules that it does not know, such as the old built-in ones.
+            for module in entries(engine.path()) {
+                drop(fs::rename(module.path(), target.join(module.file_name())));
+            }
         }
         self.discard_code();
     }
@@ -243,12 +251,18 @@ mod tests {
     fn the_old_code_is_back_after_the_new_version_has_removed_it() {
         let data = tempfile::tempdir().unwrap();
         let (directory, engine) = (Directory::new(data.path()), data.path().join(CODE).join("old"));
-        fs::create_dir_all(engine.join("module")).unwrap();
-        fs::write(engine.join("module/code"), "native").unwrap();
-        directory.keep_code().unwrap();
-        fs::remove_dir_all(&engine).unwrap();
-        directory.restore_code();
-        assert_eq!(fs::read_to_string(engine.join("module/code")).unwrap(), "native");
-        assert!(!data.path().join(KEPT_CODE).exists());
+        for module in ["one", "two"] {
+            fs::create_dir_all(engine.join(module)).unwrap();
+            fs::write(engine.join(module).join("code"), module).unwrap();
+        }
+        for removed in [engine.clone(), engine.join("one")] {
+            directory.keep_code().unwrap();
+            fs::remove_dir_all(&removed).unwrap();
+            directory.restore_code();
+            for module in ["one", "two"] {
+                assert_eq!(fs::read_to_string(engine.join(module).join("code")).unwrap(), module);
+            }
+            assert!(!data.path().join(KEPT_CODE).exists());
+        }
     }
 }

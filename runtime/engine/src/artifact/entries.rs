@@ -97,11 +97,14 @@ impl CacheEntries {
     /// Those of the file system.
     pub(super) fn clear_but_previous(&self) -> io::Result<()> {
         durable::empty_directory(&self.tmp)?;
-        // Without the record, any other engine may be the previous one.
+        // Without the record, any other engine may be the previous one. So it is if the recorded engine's entries are gone:
+        // a build with compilers has run since, and keeps no record.
         match bounded::read_small_string(&self.last_engine) {
             Ok(last) if last == self.engine => return Ok(()),
-            Ok(previous) => self.remove_engines_but(&previous)?,
-            Err(_) => {}
+            Ok(previous) if self.directory.with_file_name(&previous).is_dir() => {
+                self.remove_engines_but(&previous)?
+            }
+            Ok(_) | Err(_) => {}
         }
         sampan_util::file::replace_private(&self.last_engine, self.engine.as_bytes())
     }
@@ -202,15 +205,19 @@ impl CacheEntries {
         durable::remove(&self.directory.join(module.hex()))
     }
 
-    /// Removes the code of all modules but these.
+    /// Removes the code of all modules but these, also that of other engines.
     ///
     /// # Errors
     /// Those of the file system.
     pub(super) fn retain(&self, modules: &HashSet<Digest>) -> io::Result<()> {
         let wanted: HashSet<OsString> = modules.iter().map(|module| module.hex().into()).collect();
-        for name in durable::names(&self.directory)? {
-            if !wanted.contains(&name) {
-                durable::remove(&self.directory.join(&name))?;
+        let Some(all) = self.directory.parent() else { return Ok(()) };
+        for engine in durable::names(all)? {
+            let directory = all.join(engine);
+            for name in durable::names(&directory)? {
+                if !wanted.contains(&name) {
+                    durable::remove(&directory.join(&name))?;
+                }
             }
         }
         Ok(())
@@ -303,6 +310,11 @@ mod tests {
         }
         open("third").clear_but_previous().unwrap();
         assert!(!has_code("first") && has_code("second"));
+
+        open("whole").clear().unwrap();
+        add(&open("whole"), &module, b"code");
+        open("fourth").clear_but_previous().unwrap();
+        assert!(has_code("whole"));
     }
 
     #[test]
@@ -311,11 +323,16 @@ mod tests {
         let entries = CacheEntries::open(cache.path(), "e".into()).unwrap();
         let one = Digest::of(b"1");
         let two = Digest::of(b"2");
-        add(&entries, &one, b"code");
-        add(&entries, &two, b"code");
+        let previous = CacheEntries::open(cache.path(), "previous".into()).unwrap();
+        for engine in [&entries, &previous] {
+            add(engine, &one, b"code");
+            add(engine, &two, b"code");
+        }
         entries.retain(&HashSet::from([two])).unwrap();
-        assert!(entries.find(&one).unwrap().is_none());
-        assert!(entries.find(&two).unwrap().is_some());
+        for engine in [&entries, &previous] {
+            assert!(engine.find(&one).unwrap().is_none());
+            assert!(engine.find(&two).unwrap().is_some());
+        }
         entries.remove(&two).unwrap();
         assert!(entries.find(&two).unwrap().is_none());
     }
