@@ -49,8 +49,11 @@ def changed_binary(program: Path) -> bytes:
     return bytes(changed)
 
 
-def check_image_without_server(edge: Machine, program: Path, key: Path) -> None:
-    """An image without code keeps an offline agent from an upgrade, until a bundle brings the code."""
+def check_image_without_server(edge: Machine, program: Path, key: Path, command: str) -> None:
+    """An image without code keeps a stopped or offline agent from an upgrade, until a bundle brings the code.
+
+    The agent is stopped at first, and is started here by `command`.
+    """
     work = edge.lab.work
     module = own_module(edge.lab, "stick")
     imported = edge.run(f"sudo {program} image import example.com/stick:1 {module}")
@@ -60,16 +63,23 @@ def check_image_without_server(edge: Machine, program: Path, key: Path) -> None:
     update.write_bytes(changed_binary(program))
     laptop = edge.lab.machines["laptop"]
     laptop.run(f"sampan upgrade sign {update} --key {key}")
+    upgrade = f"sudo {program} upgrade {update} --key {key}.pub --dry-run"
+    refused = edge.attempt(upgrade)
+    check("the upgrade of a stopped agent is refused", refused.returncode == 1 and "example.com/stick:1" in refused.stdout)
+
+    edge.start(command)
     # The agent takes some seconds to notice that it is offline. `health` then exits with 3.
     edge.wait(f"sudo {program} health || [ $? = 3 ]", "connect")
-    upgrade = f"sudo {program} upgrade {update} --key {key}.pub --dry-run"
     refused = edge.attempt(upgrade)
     check("an offline upgrade is refused", refused.returncode == 1 and "example.com/stick:1" in refused.stdout)
 
     laptop.run("kubectl create deployment stick --image=example.com/stick:1 --dry-run=client -o yaml >stick.yaml")
-    options = f"--key {key} --version 1 --image example.com/stick:1={module} --compile-for $(uname -m)"
-    laptop.run(f"sampan bundle make {work}/stick.bundle stick.yaml {options}")
-    edge.run(f"sudo {program} bundle apply {work}/stick.bundle --key {key}.pub")
+    make = f"sampan bundle make {work}/stick.bundle stick.yaml --key {key} --image example.com/stick:1={module}"
+    apply = f"sudo {program} bundle apply {work}/stick.bundle --key {key}.pub"
+    laptop.run(f"{make} --version 1")
+    check("a bundle without code says so", NO_COMPILERS in edge.run(apply))
+    laptop.run(f"{make} --version 2 --compile-for $(uname -m)")
+    check("a bundle with code does not", NO_COMPILERS not in edge.run(apply))
     check("the upgrade passes its checks once a bundle has brought the code", "passed all checks" in edge.run(upgrade))
 
 
@@ -105,9 +115,8 @@ def scenario(lab: Lab, build: Path) -> None:
     time.sleep(10)
     edge.plug("down")
     lab.kill(agent)
-    edge.start(command)
+    check_image_without_server(edge, program, key, command)
     check_pages(edge, addresses, "after a restart without the server")
-    check_image_without_server(edge, program, key)
     edge.plug("up")
 
     architecture = first.run("kubectl get node edge -o jsonpath={.status.nodeInfo.architecture}")

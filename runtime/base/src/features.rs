@@ -54,7 +54,7 @@ impl Feature {
 
     /// The error for an option or a command that needs the part, in a build that lacks it.
     pub fn refusal(self, by: &str) -> CommandError {
-        CommandError::new(format!("{by}: {}; use the whole program, as a release has it", self.missing()))
+        CommandError::new(format!("{by}: {}; use a released binary", self.missing()))
     }
 
     /// The message for a build that lacks the part.

@@ -7,7 +7,8 @@ use sampan_bundle::{Bundle, Contents, PublicKey, Store};
 use sampan_images::Library;
 use sampan_pki::MachineRole;
 use sampan_releases::{Inbox, Permission};
-use sampan_wasm::artifact::{ArtifactError, Target, copy_own_code};
+use sampan_wasm::HAS_COMPILERS;
+use sampan_wasm::artifact::{ArtifactError, Target, has_own_code};
 
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::{print, print_notice};
@@ -49,6 +50,9 @@ pub(super) fn run(
             if contents.version.is_some() { KnownTags::Keep } else { KnownTags::Move },
         )?;
         adopt_code(&bundle, &data_dir)?;
+        if !HAS_COMPILERS {
+            report_missing_code(&bundle, &data_dir)?;
+        }
         discard(&store, &|other| other.contents.name == *name && other.digest != bundle.digest);
         print(&describe(contents));
         print("The images are imported. Apply the bundle on a server, too: it has the manifests.\n");
@@ -121,9 +125,7 @@ fn adopt_code(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
     let images = data_dir.join("images");
     let mut lacking = Vec::new();
     for code in &bundle.contents.compiled {
-        if code.engine == target.variant()
-            && !copy_own_code(&images, &code.module, &target, Path::new("/dev/null"))
-        {
+        if code.engine == target.variant() && !has_own_code(&images, &code.module) {
             lacking.push(code);
         }
     }
@@ -142,6 +144,23 @@ fn adopt_code(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
             Err(error) => {
                 return Err(CommandError::caused("the bundle's compiled code cannot be stored", error));
             }
+        }
+    }
+    Ok(())
+}
+
+/// Names the images that a build without compilers cannot start before it has reached a server.
+fn report_missing_code(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
+    let store = super::image::store(&data_dir.join("images"))?;
+    let runtime = sampan_base::runtime::current_thread()?;
+    for name in &bundle.contents.images {
+        let Some(image) = store.library().find(name).with_context(|| format!("image {name}"))? else {
+            continue;
+        };
+        if let Err(error @ ArtifactError::NoCompiler) = runtime.block_on(store.load(&image.info.id)) {
+            print_notice(&format!(
+                "{name} is not compiled yet: {error}; a server must compile it, unless the bundle is made with --compile-for"
+            ));
         }
     }
     Ok(())

@@ -197,7 +197,8 @@ fn lacks_compiling_server(status: &control::Status) -> bool {
 /// that only for pods that run, and not for a CronJob.
 async fn check_code(node: &NodeSettings) -> Result<(), CommandError> {
     let status = control::call(&Directory::new(&node.data_dir), control::Request::Status).await;
-    if !status.is_ok_and(|status| lacks_compiling_server(&status)) {
+    // Nothing is known about the servers of an agent that is stopped.
+    if status.is_ok_and(|status| !lacks_compiling_server(&status)) {
         return Ok(());
     }
     let images = open_images(node)?;
@@ -210,7 +211,7 @@ async fn check_code(node: &NodeSettings) -> Result<(), CommandError> {
         if let Err(error @ ArtifactError::NoCompiler) = images.load(&image.info.id).await {
             let name = image.info.names.first().unwrap_or(&image.info.id);
             return Err(CommandError::new(format!(
-                "image {name}: {error}; upgrade while a server of version {VERSION} is connected, or remove the image"
+                "image {name}: {error}; upgrade while the agent is connected to a server of version {VERSION}, or remove the image"
             )));
         }
     }

@@ -11,6 +11,7 @@ use wasmtime::Engine;
 
 use super::child::CompileMode;
 use super::entries::{CacheEntries, engine_name};
+use super::native::VerifiedCode;
 use super::{ArtifactError, Compiler, CompilerError, Digest, ModuleSource, Processor, Target};
 use crate::engine::{EngineClass, config};
 
@@ -98,14 +99,25 @@ impl Compiler {
     }
 }
 
+/// A module's code in the cache of this machine's node, whose images are in `images`. Blocks.
+fn own_code(images: &Path, module: &Digest) -> Option<VerifiedCode> {
+    let engine = Engine::new(&config(EngineClass::Handler)).ok()?;
+    let entries = CacheEntries::open(&images.join(super::DIRECTORY), engine_name(&engine)).ok()?;
+    entries.find(module).ok().flatten()
+}
+
+/// Whether this machine's node, whose images are in `images`, has optimised code for a module. Blocks.
+#[must_use]
+pub fn has_own_code(images: &Path, module: &Digest) -> bool {
+    own_code(images, module).is_some()
+}
+
 /// Copies a module's code from the cache of this machine's node, whose images are in `images`, if the target is the same
 /// as this machine's. Returns whether it did. Blocks.
 #[must_use]
 pub fn copy_own_code(images: &Path, module: &Digest, target: &Target, output: &Path) -> bool {
     let copy = || {
-        let engine = Engine::new(&config(EngineClass::Handler)).ok()?;
-        let entries = CacheEntries::open(&images.join(super::DIRECTORY), engine_name(&engine)).ok()?;
-        let code = entries.find(module).ok().flatten()?;
+        let code = own_code(images, module)?;
         let mut file = File::create(output).ok()?;
         code.copy_to(&mut file).ok()
     };

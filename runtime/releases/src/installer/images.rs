@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sampan_cri::{ImageError, ImageInfo, ImageService as _, Progress};
-use sampan_engine::artifact::{ArtifactError, Target, copy_own_code};
+use sampan_engine::artifact::{ArtifactError, Target, has_own_code};
 use sampan_images::single_flight::Stage;
 use sampan_images::{
     Digest, ImageDescription, ImageKind, Libraries, LibraryError, LinuxImage, Reference, durable,
@@ -233,12 +233,10 @@ impl Installer {
     async fn adopt_code(&self, order: &Order, stage: &Stage) -> Result<(), Outcome> {
         let Some(target) = Target::of_this_node() else { return Ok(()) };
         for code in &order.code {
-            let (images, module, own) = (self.data_dir.join("images"), code.module, target.clone());
+            let (images, module) = (self.data_dir.join("images"), code.module);
             let library = self.wasm.library().clone();
-            let is_lacking = move || {
-                Ok(library.module(&module)?.is_some()
-                    && !copy_own_code(&images, &module, &own, Path::new("/dev/null")))
-            };
+            let is_lacking =
+                move || Ok(library.module(&module)?.is_some() && !has_own_code(&images, &module));
             if code.variant != target.variant() || !blocking(is_lacking).await? {
                 continue;
             }
