@@ -49,7 +49,12 @@ fn module(version: u32) -> Vec<u8> {
 
 /// A compiler that the kernel kills for memory.
 fn without_memory() -> Compiler {
-    let arguments = vec!["-c".into(), "kill -9 $$".into()];
+    shell_compiler("kill -9 $$")
+}
+
+/// A compiler that runs a script. Its arguments are the digest, the memory and the output.
+fn shell_compiler(script: &str) -> Compiler {
+    let arguments = vec!["-c".into(), script.into()];
     Compiler::Process(CompilerProcess {
         program: "/bin/sh".into(),
         arguments,
@@ -362,12 +367,8 @@ async fn a_server_compiles_once_and_says_why_it_cannot() {
     let (server, node) = (Machine::new(), Machine::new());
     let (id, starts) = (server.import("app", &module(1)), server.directory.path().join("starts"));
     node.import("app", &module(1));
-    // The arguments are the digest, the memory and the output.
-    let script = format!("echo >>{}; echo code >$2", starts.display());
-    let arguments = vec!["-c".into(), script.into()];
-    let counted =
-        CompilerProcess { program: "/bin/sh".into(), arguments, environment: Vec::new(), memory: 1 << 20 };
-    let client = node.client(&server.serve(Compiler::Process(counted), None));
+    let counted = shell_compiler(&format!("echo >>{}; echo code >$2", starts.display()));
+    let client = node.client(&server.serve(counted, None));
     let (source, stage) = (node.images.programs.module(&id).unwrap().unwrap(), Stage::default());
     let (own, output) = (Target::of_this_node().unwrap(), |name: &str| node.directory.path().join(name));
     let compile =
@@ -390,14 +391,15 @@ async fn a_server_compiles_once_and_says_why_it_cannot() {
 #[tokio::test]
 async fn a_module_that_the_servers_compiler_refuses_fails_as_it_does_on_the_server() {
     let (server, node) = (Machine::new(), Machine::new());
-    let invalid = wat::parse_str(r#"(module (func (export "_start") (i32.const 1)))"#).unwrap();
-    let id = server.import("app", &invalid).to_string();
-    node.import("app", &invalid);
+    let id = server.import("app", &module(1)).to_string();
+    node.import("app", &module(1));
+    // An import refuses invalid modules, so the compiler's exit code is imitated.
+    let refusing = || shell_compiler("echo unsupported instruction >&2; exit 65");
     let images = server.directory.path().join("images");
-    let on_server = ImageStore::open_shared(&images, Engines::new().unwrap(), Compiler::InProcess).unwrap();
+    let on_server = ImageStore::open_shared(&images, Engines::new().unwrap(), refusing()).unwrap();
     let expected = on_server.prepare(&id).await.unwrap_err();
 
-    let on_node = node.small_store(&server.serve(Compiler::InProcess, None));
+    let on_node = node.small_store(&server.serve(refusing(), None));
     let error = on_node.prepare(&id).await.unwrap_err();
     assert!(matches!(error, ImageError::Unsupported { .. }), "{error}");
     assert_eq!(error.to_string(), expected.to_string());
