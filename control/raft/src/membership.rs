@@ -99,7 +99,7 @@ async fn change_as_leader(core: &Core, admin: &Admin) -> Result<Option<Vec<Membe
         settle(core).await?;
     }
     match admin {
-        Admin::MemberStatuses => return Ok(Some(View::of(core).member_statuses(Some(core.id)))),
+        Admin::MemberStatuses => return Ok(Some(View::of(core).confirmed_statuses())),
         Admin::AddLearner(member) => {
             add(core, member).await?;
             wait_caught_up(core, member.id).await?;
@@ -254,7 +254,7 @@ async fn propose(core: &Core, step: Step, leaving: Demotion) -> Result<(), Chang
 async fn wait_for_metrics(core: &Core, at: RaftLogId) {
     let mut metrics = core.raft.metrics();
     let shown = async {
-        while *metrics.borrow_watched().membership_config.log_id() < Some(at) {
+        while *metrics.borrow_watched().committed_membership_config.log_id() < Some(at) {
             if metrics.changed().await.is_err() {
                 return;
             }
@@ -405,10 +405,11 @@ async fn change(core: &Core, admin: Admin) -> Result<Vec<MemberStatus>, Membersh
 }
 
 impl RaftStore {
-    /// Whether a change of voters is under way: until it is done the majority of those before and
-    /// that of those after it decide together.
+    /// Whether a removal is not committed yet, or a change of voters is under way: until that is done the majority of
+    /// those before and that of those after it decide together.
     pub fn is_changing(&self) -> bool {
-        View::of(&self.core).joint
+        let view = View::of(&self.core);
+        view.joint || !view.leaving.is_empty()
     }
 
     /// Which servers must run so that they can elect a leader, as a sentence; `None` if there is a leader with a
@@ -481,7 +482,7 @@ impl RaftStore {
         View::of(&self.core).member_statuses(forward::leader(&self.core))
     }
 
-    /// The members as the leader sees them.
+    /// The members as the leader sees them, including those whose removal is not committed yet.
     ///
     /// # Errors
     /// [`MembershipError::Unavailable`] where there is none.

@@ -21,6 +21,8 @@ pub(super) const SILENT: Duration = Duration::from_secs(1);
 pub(super) struct View {
     pub(super) me: MemberId,
     pub(super) members: BTreeMap<MemberId, Member>,
+    /// The members whose removal is in the log but not committed. Another leader may undo it.
+    pub(super) leaving: BTreeMap<MemberId, Member>,
     pub(super) voters: BTreeSet<MemberId>,
     /// Voters are changing right now.
     pub(super) joint: bool,
@@ -39,12 +41,15 @@ impl View {
         let metrics = core.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
+        let committed = metrics.committed_membership_config.membership().nodes();
+        let leaving = committed.filter(|(id, _)| membership.get_node(id).is_none());
         let matched = metrics.replication.iter().flatten();
         let heartbeats = metrics.heartbeat.iter().flatten();
         let heard = heartbeats.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < SILENT));
         Self {
             me: core.id,
             members: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
+            leaving: leaving.map(|(id, member)| (*id, member.clone())).collect(),
             voters: membership.voter_ids().collect(),
             joint: membership.get_joint_config().len() > 1,
             settled: in_all(membership.get_joint_config()),
@@ -82,6 +87,12 @@ impl View {
             silent.join(", ")
         );
         Err(MembershipError::QuorumLost { why })
+    }
+
+    /// The leader's list for administrators, who take a member that it lacks for removed, and may erase its machine.
+    pub(super) fn confirmed_statuses(mut self) -> Vec<MemberStatus> {
+        self.members.append(&mut self.leaving);
+        self.member_statuses(Some(self.me))
     }
 
     pub(super) fn member_statuses(&self, leader: Option<MemberId>) -> Vec<MemberStatus> {
@@ -174,6 +185,9 @@ pub(super) enum Removal {
 }
 
 pub(super) fn plan_remove(view: &View, id: MemberId) -> Result<Removal, MembershipError> {
+    if view.leaving.contains_key(&id) {
+        return Err(MembershipError::Busy);
+    }
     view.known(id)?;
     if view.joint {
         return Err(MembershipError::Busy);
@@ -238,6 +252,7 @@ mod tests {
             .into();
         View {
             me: id(1),
+            leaving: BTreeMap::new(),
             voters: [id(1), id(2), id(3)].into(),
             joint: false,
             settled: [id(1), id(2), id(3)].into(),
@@ -259,6 +274,15 @@ mod tests {
         assert_eq!(configs(&[&[1, 2], &[1, 2, 3]]), [1, 2]);
         assert_eq!(configs(&[&[1, 2, 3], &[2, 3]]), [2, 3]);
         assert_eq!(configs(&[]), [0; 0]);
+    }
+
+    #[test]
+    fn a_member_is_listed_until_its_removal_is_committed() {
+        let mut view = view();
+        view.leaving = view.members.split_off(&id(4));
+        assert_eq!(plan_remove(&view, id(4)), Err(MembershipError::Busy));
+        let listed = view.confirmed_statuses().into_iter().map(|status| status.member.name);
+        assert_eq!(listed.collect::<Vec<_>>(), ["a", "b", "c", "d"]);
     }
 
     #[test]
