@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use super::PORT;
 
@@ -21,7 +22,7 @@ const IGNORED_DIRECTIVES: &[&str] =
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Custom {
     /// The resolvers of each domain. Domains have no dot at the end; the longest comes first.
-    forwards: Vec<(String, Vec<SocketAddr>)>,
+    forwards: Vec<(String, Arc<[SocketAddr]>)>,
     /// The addresses of names, from `hosts`.
     hosts: HashMap<String, Vec<IpAddr>>,
     rewrites: Vec<Rewrite>,
@@ -53,7 +54,7 @@ impl Custom {
             let lines: Vec<Vec<&str>> = text.lines().map(words).filter(|words| !words.is_empty()).collect();
             let mut lines = lines.into_iter();
             if name.ends_with(".override") {
-                custom.directives(name, "", &mut lines);
+                custom.directives(name, vec![String::new()], &mut lines);
             } else if name.ends_with(".server") {
                 while let Some(line) = lines.next() {
                     custom.server(name, &line, &mut lines);
@@ -74,22 +75,32 @@ impl Custom {
                 .push(format!("{entry}: {:?} does not begin a server block", head.join(" ")));
         };
         let body: Vec<Vec<&str>> = block(lines);
+        let mut domains = Vec::new();
         for zone in zones {
             let zone = zone.trim_end_matches(',').trim_start_matches("dns://");
             let zone = zone.rsplit_once(':').map_or(zone, |(zone, _)| zone);
-            self.directives(entry, &plain(zone), &mut body.clone().into_iter());
+            domains.push(plain(zone));
         }
+        if domains.is_empty() {
+            return self.complaints.push(format!("{entry}: a server block has no domain"));
+        }
+        self.directives(entry, domains, &mut body.into_iter());
     }
 
-    /// Reads the directives for a domain; an empty domain stands for all names.
-    fn directives<'a>(&mut self, entry: &str, domain: &str, lines: &mut impl Iterator<Item = Vec<&'a str>>) {
+    /// Reads the directives for some domains; an empty domain stands for all names.
+    fn directives<'a>(
+        &mut self,
+        entry: &str,
+        mut domains: Vec<String>,
+        lines: &mut impl Iterator<Item = Vec<&'a str>>,
+    ) {
         while let Some(line) = lines.next() {
             let (inner, line) = match line.split_last() {
                 Some((&"{", line)) => (block(lines), line.to_vec()),
                 _ => (Vec::new(), line),
             };
             let understood = match line.as_slice() {
-                ["forward", from, to @ ..] => self.forward(domain, from, to),
+                ["forward", from, to @ ..] => self.forward(&mut domains, from, to),
                 ["hosts", ..] => {
                     self.hosts(&inner);
                     true
@@ -104,17 +115,19 @@ impl Custom {
         }
     }
 
-    fn forward(&mut self, domain: &str, from: &str, to: &[&str]) -> bool {
-        let from = plain(from);
-        let domain = if from.is_empty() { domain } else { &from };
-        let servers: Vec<SocketAddr> = to.iter().filter_map(|server| address(server)).collect();
+    /// `domains` are those of the block that have no resolvers yet.
+    fn forward(&mut self, domains: &mut Vec<String>, from: &str, to: &[&str]) -> bool {
+        let servers: Arc<[SocketAddr]> = to.iter().filter_map(|server| address(server)).collect();
         // A path like `/etc/resolv.conf` means the machine's own resolvers, which are queried anyway.
         let is_machine = to.iter().all(|server| server.starts_with('/'));
         if servers.is_empty() {
             return is_machine;
         }
         let all = servers.len() == to.len();
-        self.forwards.push((domain.to_owned(), servers));
+        let from = plain(from);
+        // Only the first resolvers of a domain are used, so a later `forward .` adds nothing.
+        let served = if from.is_empty() { std::mem::take(domains) } else { vec![from] };
+        self.forwards.extend(served.into_iter().map(|domain| (domain, Arc::clone(&servers))));
         all
     }
 
@@ -149,7 +162,7 @@ impl Custom {
     /// The resolvers that are configured for a name's domain, if there are any.
     pub(super) fn servers(&self, name: &str) -> Option<&[SocketAddr]> {
         let found = self.forwards.iter().find(|(domain, _)| is_in(name, domain));
-        found.map(|(_, servers)| servers.as_slice())
+        found.map(|(_, servers)| servers.as_ref())
     }
 
     /// The addresses that are configured for a name.
@@ -238,6 +251,20 @@ mod tests {
         assert_eq!(found.target("a.old.example").as_deref(), Some("a.new.example"));
         assert_eq!(found.target("old.example"), None);
         assert_eq!(found.complaints, [""; 0]);
+    }
+
+    #[test]
+    fn a_block_for_several_domains_is_read_once() {
+        let body = "hosts {\n 192.0.2.5 nas.a\n}\nforward . 192.0.2.1\nforward . 192.0.2.2\nfile db";
+        let found = custom(&[("a.server", &format!("a b c {{\n{body}\n}}"))]);
+        assert_eq!(found.addresses("nas.a"), ["192.0.2.5".parse::<IpAddr>().unwrap()]);
+        assert_eq!(found.complaints, [r#"a.server: "file db" has no effect"#]);
+        assert_eq!(found.servers("x.c").unwrap()[0].to_string(), "192.0.2.1:53");
+        assert_eq!(found.forwards.len(), 3);
+
+        let found = custom(&[("a.server", &format!("{{\n{body}\n}}"))]);
+        assert!(found.addresses("nas.a").is_empty());
+        assert_eq!(found.complaints, ["a.server: a server block has no domain"]);
     }
 
     #[test]
