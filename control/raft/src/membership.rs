@@ -99,7 +99,7 @@ async fn change_as_leader(core: &Core, admin: &Admin) -> Result<Option<Vec<Membe
         settle(core).await?;
     }
     match admin {
-        Admin::MemberStatuses => return Ok(Some(View::of(core).confirmed_statuses())),
+        Admin::MemberStatuses => return Ok(Some(View::of(core).listed_statuses(Some(core.id)))),
         Admin::AddLearner(member) => {
             add(core, member).await?;
             wait_caught_up(core, member.id).await?;
@@ -405,11 +405,10 @@ async fn change(core: &Core, admin: Admin) -> Result<Vec<MemberStatus>, Membersh
 }
 
 impl RaftStore {
-    /// Whether a removal is not committed yet, or a change of voters is under way: until that is done the majority of
-    /// those before and that of those after it decide together.
+    /// Whether a change of voters is under way: until it is done the majority of those before and
+    /// that of those after it decide together.
     pub fn is_changing(&self) -> bool {
-        let view = View::of(&self.core);
-        view.joint || !view.leaving.is_empty()
+        View::of(&self.core).joint
     }
 
     /// Which servers must run so that they can elect a leader, as a sentence; `None` if there is a leader with a
@@ -480,6 +479,11 @@ impl RaftStore {
     /// members lag and which ones answer.
     pub fn members(&self) -> Vec<MemberStatus> {
         View::of(&self.core).member_statuses(forward::leader(&self.core))
+    }
+
+    /// Like [`Self::members`], with those whose removal is not committed yet, and with none of them as the leader.
+    pub fn listed_members(&self) -> Vec<MemberStatus> {
+        View::of(&self.core).listed_statuses(None)
     }
 
     /// The members as the leader sees them, including those whose removal is not committed yet.

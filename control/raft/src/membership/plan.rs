@@ -89,10 +89,10 @@ impl View {
         Err(MembershipError::QuorumLost { why })
     }
 
-    /// The leader's list for administrators, who take a member that it lacks for removed, and may erase its machine.
-    pub(super) fn confirmed_statuses(mut self) -> Vec<MemberStatus> {
+    /// The list for administrators. They may erase a machine once it is not listed, so the leaving members are in it.
+    pub(super) fn listed_statuses(mut self, leader: Option<MemberId>) -> Vec<MemberStatus> {
         self.members.append(&mut self.leaving);
-        self.member_statuses(Some(self.me))
+        self.member_statuses(leader)
     }
 
     pub(super) fn member_statuses(&self, leader: Option<MemberId>) -> Vec<MemberStatus> {
@@ -281,7 +281,7 @@ mod tests {
         let mut view = view();
         view.leaving = view.members.split_off(&id(4));
         assert_eq!(plan_remove(&view, id(4)), Err(MembershipError::Busy));
-        let listed = view.confirmed_statuses().into_iter().map(|status| status.member.name);
+        let listed = view.listed_statuses(None).into_iter().map(|status| status.member.name);
         assert_eq!(listed.collect::<Vec<_>>(), ["a", "b", "c", "d"]);
     }
 

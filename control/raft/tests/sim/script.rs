@@ -83,7 +83,7 @@ pub(crate) fn step(sim: &mut Sim) {
     let Some(leader) = sim.leader().filter(|leader| sim.serving().contains(leader)) else { return };
     let Some(store) = sim.hosts[leader].store() else { return };
     let done = match task {
-        Task::Remove { .. } => !is_member(&store, id) && !store.is_changing(),
+        Task::Remove { .. } => store.listed_members().iter().all(|status| status.member.id != id),
         Task::Add { .. } => is_voter(&store, id),
     };
     if done {

@@ -43,10 +43,7 @@ impl Membership for Group {
     async fn list(&self) -> Result<Vec<MemberState>, MembershipError> {
         let (member_statuses, levels) = tokio::join!(self.0.member_statuses(), self.0.levels());
         // Without a leader, the members are reported from this server's own data, and none of them as the leader.
-        let members = member_statuses.unwrap_or_else(|_| {
-            let known = self.0.members().into_iter();
-            known.map(|status| sampan_raft::MemberStatus { leader: false, ..status }).collect()
-        });
+        let members = member_statuses.unwrap_or_else(|_| self.0.listed_members());
         let understands = |id: u64| levels.members.iter().find(|(member, _)| *member == id)?.1;
         let state = |status: sampan_raft::MemberStatus| MemberState {
             level: understands(status.member.id).map(Level::number),
