@@ -138,6 +138,8 @@ async fn pull_images(context: &Context, key: &str, pods: &[Pod]) -> Result<(), S
         context.next_images.lock().entry(key.to_owned()).or_default().insert(id);
     };
     let mut on_disk = Vec::new();
+    // A failure must not leave the other images without code, or open to collection.
+    let mut outcome = Ok(());
     for pod in pods {
         let Some(pod_spec) = spec::spec(pod) else { continue };
         for container in pod_spec.init_containers.iter().flatten().chain(&pod_spec.containers) {
@@ -151,20 +153,26 @@ async fn pull_images(context: &Context, key: &str, pods: &[Pod]) -> Result<(), S
             let is_never = container.image_pull_policy.as_deref() == Some("Never");
             let policy = if is_never { "Never" } else { "IfNotPresent" };
             let container = Container { image_pull_policy: Some(policy.to_owned()), ..container.clone() };
-            keep(stand_in::ensure(context, pod, &container).await.map_err(|error| chain(&error))?.id);
+            match stand_in::ensure(context, pod, &container).await {
+                Ok(pulled) => keep(pulled.id),
+                Err(error) => outcome = Err(chain(&error)),
+            }
         }
         for mut source in pod_spec.volumes.iter().flatten().filter_map(|volume| volume.image.clone()) {
             if source.pull_policy.as_deref() != Some("Never") {
                 source.pull_policy = Some("IfNotPresent".to_owned());
             }
-            let files = image::ensure_volume(context, pod, &source).await.map_err(|error| chain(&error))?;
-            keep(volume_id(&files.file_name().unwrap_or_default().to_string_lossy()));
+            match image::ensure_volume(context, pod, &source).await {
+                Ok(files) => keep(volume_id(&files.file_name().unwrap_or_default().to_string_lossy())),
+                Err(error) => outcome = Err(chain(&error)),
+            }
         }
     }
-    // The node may need a server to compile an image, so it gets the code now. This comes last, because an image without
-    // code must not leave the others open to collection.
+    // The node may need a server to compile an image, so it gets the code now. That may take long, so it comes last.
     for id in on_disk {
-        context.config.images.prepare(&id).await.map_err(|error| chain(&error))?;
+        if let Err(error) = context.config.images.prepare(&id).await {
+            outcome = Err(chain(&error));
+        }
     }
-    Ok(())
+    outcome
 }

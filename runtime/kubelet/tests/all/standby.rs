@@ -13,13 +13,14 @@ use crate::harness::{TestNode, eventually};
 
 #[tokio::test]
 async fn an_image_on_the_disk_is_held_only_once_it_has_code() {
-    let group = |image: &str| {
-        let second = format!("absent-beside-{image}");
-        let spec = json!({"containers": [{"name": "a", "image": image}, {"name": "b", "image": second}]});
+    let group = |key: &str, images: &[&str]| {
+        let containers: Vec<_> = images.iter().map(|image| json!({"name": "a", "image": image})).collect();
+        let spec = json!({"containers": containers});
         let pod = json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": spec});
-        (image.to_owned(), Arc::new(vec![serde_json::from_value(pod).unwrap()]))
+        (key.to_owned(), Arc::new(vec![serde_json::from_value(pod).unwrap()]))
     };
-    let (_wanted, receiver) = watch::channel(BTreeMap::from([group("slow:1"), group("there:1")]));
+    let groups = [group("incomplete", &["missing:1", "slow:1", "absent:1"]), group("whole", &["there:1"])];
+    let (_wanted, receiver) = watch::channel(BTreeMap::from(groups));
     let complete = Arc::new(Mutex::new(Vec::new()));
     let reported = complete.clone();
     let report = move |key: &str, held: Held| {
@@ -32,7 +33,7 @@ async fn an_image_on_the_disk_is_held_only_once_it_has_code() {
 
     let has_begun = || (node.images.compiling.load(SeqCst) == 1 && !complete.lock().is_empty()).then_some(());
     eventually("one image compiles, and the other is held", has_begun, String::new).await;
-    assert_eq!(*complete.lock(), ["there:1"]);
-    // The image without code has not held up the other image of its group.
-    assert!(node.images.pulled.lock().iter().any(|name| name == "absent-beside-slow:1"));
+    assert_eq!(*complete.lock(), ["whole"]);
+    // Neither the failed pull nor the image without code has held up the last image of their group.
+    assert_eq!(*node.images.pulled.lock(), ["absent:1"]);
 }
