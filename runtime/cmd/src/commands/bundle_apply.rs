@@ -153,13 +153,15 @@ fn adopt_code(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
 fn report_missing_code(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
     let store = super::image::store(&data_dir.join("images"))?;
     let runtime = sampan_base::runtime::current_thread()?;
+    let offered = bundle.library().with_context(|| "the bundle's images cannot be read".to_owned())?;
     for name in &bundle.contents.images {
-        let Some(image) = store.library().find(name).with_context(|| format!("image {name}"))? else {
+        // On the node, the name may still be that of an earlier image.
+        let Some(image) = offered.find(name).with_context(|| format!("image {name}"))? else {
             continue;
         };
         if let Err(error @ ArtifactError::NoCompiler) = runtime.block_on(store.load(&image.info.id)) {
             print_notice(&format!(
-                "{name} is not compiled yet: {error}; a server must compile it, unless the bundle is made with --compile-for"
+                "{name} is not compiled yet: {error}; connect the agent to a server, or make the bundle with --compile-for"
             ));
         }
     }

@@ -97,7 +97,7 @@ impl CacheEntries {
     /// Those of the file system.
     pub(super) fn clear_but_previous(&self) -> io::Result<()> {
         durable::empty_directory(&self.tmp)?;
-        // Without the record, any other engine may be the previous one. So it is if the recorded engine's entries are gone:
+        // Without the record, any other engine may be the previous one. The same holds if the recorded engine's entries are gone:
         // a build with compilers has run since, and keeps no record.
         match bounded::read_small_string(&self.last_engine) {
             Ok(last) if last == self.engine => return Ok(()),
