@@ -229,7 +229,18 @@ async fn propose(core: &Core, step: Step, leaving: Demotion) -> Result<(), Chang
     let raft = core.raft.clone();
     // openraft takes two steps, the second of which must not be left out because the caller has stopped waiting:
     // the group would need the majority of its former voters, too, for good.
-    let changing = sampan_util::spawn(async move { raft.change_membership(step, stay).await });
+    let changing = sampan_util::spawn(async move {
+        let deadline = Instant::now() + SILENT;
+        loop {
+            match raft.change_membership(step.clone(), stay).await {
+                // A new leader has to commit an entry first, as when the former one has handed over to be removed.
+                Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::UncommittedLeaderLog(_),
+                ))) if Instant::now() < deadline => tokio::time::sleep(SILENT / 20).await,
+                result => return result,
+            }
+        }
+    });
     let error = match timeout(COMMIT_TIMEOUT, changing).await {
         Ok(Ok(Ok(done))) => {
             wait_for_metrics(core, done.log_id).await;
