@@ -27,5 +27,11 @@ pub fn client(given: Option<PathBuf>) -> Result<(AdminClient, PathBuf), CommandE
 /// Waits on this thread for the response to a request of that client.
 pub fn block_on<T>(work: impl Future<Output = Result<T, JoinError>>) -> Result<T, CommandError> {
     let runtime = sampan_base::runtime::current_thread()?;
-    runtime.block_on(work).with_context(|| "the server refused the request".to_owned())
+    runtime.block_on(work).map_err(|error| match error {
+        JoinError::Refused { code: ..500, .. } => {
+            CommandError::caused("the server refused the request", error)
+        }
+        // The server may have acted nevertheless.
+        _ => CommandError::caused("the request failed", error),
+    })
 }
