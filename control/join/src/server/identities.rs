@@ -82,7 +82,7 @@ pub(crate) enum Refusal {
     )]
     NodeTaken(String),
     #[error(
-        "the node name {0:?} was given to another machine's key a moment ago; remove that machine first ('sampan node remove {0}'), or choose another --node-name; agents with the same host name need --with-node-id"
+        "the node name {0:?} was given to another machine's key a moment ago; choose another --node-name; agents with the same host name need --with-node-id; if that machine is gone, 'sampan node remove {0}' frees the name"
     )]
     NodeJustTaken(String),
     #[error(

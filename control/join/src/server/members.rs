@@ -97,7 +97,7 @@ pub(super) async fn remove(inner: &Inner, user: &UserInfo, wanted: &str) -> Resu
     inner.remove_machine(MachineRole::Server, &found.name, found.key).await.map_err(|error| {
         let name = &found.name;
         Status::unavailable(format!(
-            "{name} is no longer a member, but its key may not be refused yet ({error}); run 'sampan member remove {name}' again on a remaining server"
+            "{name} is no longer a member, but its key may still be accepted ({error}); run 'sampan member remove {name}' again on a remaining server"
         ))
     })?;
     tracing::info!(name = found.name, "a member was removed");

@@ -209,7 +209,7 @@ async fn a_name_belongs_to_one_key_until_it_is_freed() {
     let second = cluster.machine("n1", NODE, &token);
     assert_eq!(
         second.refusal().await,
-        "the node name \"n1\" was given to another machine's key a moment ago; remove that machine first ('sampan node remove n1'), or choose another --node-name; agents with the same host name need --with-node-id"
+        "the node name \"n1\" was given to another machine's key a moment ago; choose another --node-name; agents with the same host name need --with-node-id; if that machine is gone, 'sampan node remove n1' frees the name"
     );
     cluster.register_node("n1", true).await;
     cluster.age("node", "n1").await;

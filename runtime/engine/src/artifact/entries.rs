@@ -205,7 +205,7 @@ impl CacheEntries {
         durable::remove(&self.directory.join(module.hex()))
     }
 
-    /// Removes the code of all modules but these, also that of other engines.
+    /// Removes the code of all modules but these, for every engine.
     ///
     /// # Errors
     /// Those of the file system.
