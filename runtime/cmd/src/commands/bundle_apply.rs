@@ -49,6 +49,7 @@ pub(super) fn run(
             &data_dir,
             if contents.version.is_some() { KnownTags::Keep } else { KnownTags::Move },
         )?;
+        report_kept_tags(&bundle, &data_dir)?;
         adopt_code(&bundle, &data_dir)?;
         if !HAS_COMPILERS {
             report_missing_code(&bundle, &data_dir)?;
@@ -113,6 +114,23 @@ fn import(bundle: &Bundle, data_dir: &Path, known: KnownTags) -> Result<(), Comm
                 .copy_image_from(&bundle.library().with_context(failed)?, name)
                 .with_context(failed)?;
             held.ok_or_else(|| CommandError::new(format!("image {name} is not in the bundle")))?;
+        }
+    }
+    Ok(())
+}
+
+/// Names the tags that an agent has for other images than the bundle's, which it has not imported.
+fn report_kept_tags(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
+    let library = Library::open(&data_dir.join("images"))
+        .with_context(|| "the node's images cannot be read".to_owned())?;
+    for name in &bundle.contents.images {
+        let failed = || format!("image {name}");
+        let offered = bundle.library().with_context(failed)?.find(name).with_context(failed)?;
+        let own = library.find(name).with_context(failed)?;
+        if let (Some(offered), Some(own)) = (offered, own)
+            && offered.info.id != own.info.id
+        {
+            print_notice(&format!("{name} keeps its earlier image until a server installs the release"));
         }
     }
     Ok(())

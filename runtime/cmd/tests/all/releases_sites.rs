@@ -139,7 +139,19 @@ async fn a_site_outlives_a_restore_and_stays_as_it_is_until_its_version_is_appli
     api.send("DELETE", RELEASE, &json!({})).await.unwrap();
     api.until(inventory, &Value::is_null).await;
     agent.stop();
+    names_a_tag_that_it_keeps(&vendor, &agent);
     is_replaced(&api, &server).await;
+}
+
+/// An agent imports no other image under a tag that it has.
+fn names_a_tag_that_it_keeps(vendor: &Vendor, agent: &Machine) {
+    const NOTICE: &str = "keeps its earlier image";
+    let data = agent.data_dir();
+    std::fs::remove_dir_all(data.join("images")).unwrap();
+    let (_, first) = vendor.wait(&vendor.make("8", App::Works), &data);
+    assert!(first.contains("The images are imported") && !first.contains(NOTICE), "{first}");
+    let (_, second) = vendor.wait(&vendor.make("9", App::Works), &data);
+    assert!(second.contains(NOTICE), "{second}");
 }
 
 /// The node `a` has a claim, and the node `b` takes its place.
