@@ -280,4 +280,6 @@ async fn a_call_that_publishes_does_not_wait_until_a_whole_backlog_is_stored() {
     peer.send(&packet).await;
     peer.acknowledged([skipped]).await;
     site.logs(&id, "handled in/a skipped", 1).await;
+    // On a slow disk it still stores messages. After a kill, that would go on, and create the test's directory again.
+    site.stop(&id, TEST_TIMEOUT).await;
 }
