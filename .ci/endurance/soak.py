@@ -154,7 +154,7 @@ def main() -> None:
     parser.add_argument("--churn", type=float, default=28, help="minutes of churn")
     parser.add_argument("--idle", type=float, default=6, help="idle minutes after it")
     parser.add_argument("--growth", type=float, default=5, help="MiB by which memory may grow once it has settled")
-    # These two are a fifth above the figures in docs/benchmarks.md.
+    # These two leave room above the figures in docs/benchmarks.md, which vary between runs.
     parser.add_argument("--peak", type=float, default=57, help="MiB by which memory may grow during churn")
     parser.add_argument("--stays", type=float, default=25, help="MiB that may stay after the idle minutes")
     options = parser.parse_args()
