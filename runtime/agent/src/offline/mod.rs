@@ -413,7 +413,7 @@ impl NodeApi {
                     mirror.pods_listed().send_replace(position);
                 }
                 parts.headers.remove(CONTENT_LENGTH);
-                Ok(Response::from_parts(parts, Body::from(overlaid::list(mirror, ask, page))))
+                Ok(Response::from_parts(parts, Body::from(overlaid::list(mirror, ask, position, page))))
             }
             (Some(ask), None) => Ok(record::pass(mirror, ask, body, answer).await?),
             (None, None) => Ok(answer),

@@ -52,13 +52,18 @@ impl Cursor {
     }
 }
 
-/// Lays the node's versions over a page of a list from a server.
-pub(super) fn list(mirror: &Mirror, ask: &ResourceRequest, text: Bytes) -> Bytes {
+/// Lays the node's versions over a page of a list from a server, which was requested at the position `requested`.
+pub(super) fn list(mirror: &Mirror, ask: &ResourceRequest, requested: u64, text: Bytes) -> Bytes {
     if !mirror.has_overlay() {
         return text;
     }
     // Read first: a change that follows is then sent twice rather than never.
-    let position = mirror.position();
+    let mut position = mirror.position();
+    // If the kind has expired since the request, this list may be too old as well. The watch that follows must then see
+    // the expiry, so that its client lists again.
+    if mirror.changes_after(ask.resource, requested).is_none() {
+        position = requested;
+    }
     let Ok(mut list) = serde_json::from_slice::<Value>(&text) else { return text };
     let is_last = list.pointer("/metadata/continue").and_then(Value::as_str).is_none_or(str::is_empty);
     if let Some(Value::Array(items)) = list.get_mut("items") {
@@ -170,7 +175,72 @@ impl Relay {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use http::{Request, Response};
+    use http_body_util::Full;
+    use k8s_openapi::api::core::v1::Pod;
+    use sampan_client::Informer;
+    use tokio::sync::watch;
+    use tokio::time::{sleep, timeout};
+    use tokio_util::sync::CancellationToken;
+
+    use super::super::{BoxError, NodeApi, Remote, json_stream};
     use super::*;
+    use crate::link::{Connected, LinkState};
+    use crate::mirror::MirrorConfig;
+
+    /// A server without pods, whose lists take two seconds.
+    struct SlowServer;
+
+    #[async_trait::async_trait]
+    impl Remote for SlowServer {
+        async fn request(&self, request: Request<Full<Bytes>>) -> Result<Response<Body>, BoxError> {
+            if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+                let silence = futures::stream::pending::<Result<Bytes, BoxError>>();
+                return Ok(json_stream(Body::from_stream(silence)));
+            }
+            sleep(Duration::from_secs(2)).await;
+            let list = json!({"metadata": {"resourceVersion": "7"}, "items": []});
+            Ok(json_stream(list.to_string().into()))
+        }
+
+        fn is_distant(&self) -> bool {
+            true
+        }
+
+        fn resumes_lists(&self) -> bool {
+            false
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pods_that_expire_during_a_list_are_listed_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = MirrorConfig { directory: directory.path().into(), node: "edge".into(), limit: 1 << 20 };
+        let mirror = Mirror::open(config).unwrap();
+        let connected = Connected {
+            server: "a".into(),
+            version: String::new(),
+            key: sampan_transport::KeyId([0; 32]),
+            remote: "192.0.2.1:6443".parse().unwrap(),
+            quic: true,
+            since: jiff::Timestamp::now(),
+        };
+        let link = watch::Sender::new(LinkState::default());
+        link.send_modify(|state| state.connected = Some(connected));
+        let state = (link.subscribe(), Arc::default());
+        let api = NodeApi::over(Box::new(SlowServer), state, Arc::clone(&mirror), Duration::ZERO);
+        let pods = Informer::<Pod>::new(kube::Api::all(api.client()), "spec.nodeName=edge");
+        tokio::spawn(pods.run(CancellationToken::new()));
+
+        sleep(Duration::from_secs(1)).await;
+        let position = mirror.expire_pods();
+
+        let mut listed = mirror.pods_listed().subscribe();
+        let is_listed = listed.wait_for(|listed| *listed >= position);
+        timeout(Duration::from_secs(10), is_listed).await.unwrap().unwrap();
+    }
 
     #[test]
     fn a_server_gets_only_its_own_part_of_a_version() {
