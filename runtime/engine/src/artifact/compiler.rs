@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use sampan_cri::Progress;
 use sampan_util::system::{PORTABLE_VARIABLE, is_portable};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 
 use super::child::CompileMode;
+use super::turn::TURNS;
 use super::{ArtifactError, CompilerError, Digest, ModuleBytes, ModuleError, ModuleSource, Target};
 use super::{child, footprint, progress};
 use crate::compilers::HAS_COMPILERS;
@@ -122,6 +124,9 @@ impl Compiler {
         if !HAS_COMPILERS {
             return Err(ArtifactError::NoCompiler);
         }
+        // The wait does not count towards the time limit.
+        let _turn = TURNS.take(footprint::spare()).await;
+        stage.set(Progress::Compiling { done: 0, total: 0 });
         match self {
             Self::InProcess => {
                 in_process(

@@ -15,6 +15,7 @@ mod native;
 mod progress;
 mod shipped;
 mod target;
+mod turn;
 mod types;
 
 use sampan_images::{Digest, Flavor, ModuleBytes, ModuleSource, durable};
