@@ -49,14 +49,17 @@ pub(super) fn run(
             &data_dir,
             if contents.version.is_some() { KnownTags::Keep } else { KnownTags::Move },
         )?;
-        report_kept_tags(&bundle, &data_dir)?;
+        let has_kept_tags = report_kept_tags(&bundle, &data_dir)?;
         adopt_code(&bundle, &data_dir)?;
         if !HAS_COMPILERS {
             report_missing_code(&bundle, &data_dir)?;
         }
         discard(&store, &|other| other.contents.name == *name && other.digest != bundle.digest);
         print(&describe(contents));
-        print("The images are imported. Apply the bundle on a server, too: it has the manifests.\n");
+        if !has_kept_tags {
+            print("The images are imported. ");
+        }
+        print("Apply the bundle on a server, too: it has the manifests.\n");
         if options.wait {
             return Err(CommandError::new(format!(
                 "the release {name} was not installed: only a server installs a bundle, so --wait cannot succeed on an agent"
@@ -119,10 +122,12 @@ fn import(bundle: &Bundle, data_dir: &Path, known: KnownTags) -> Result<(), Comm
     Ok(())
 }
 
-/// Names the tags that an agent has for other images than the bundle's, which it has not imported.
-fn report_kept_tags(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
+/// Names the tags that an agent has for other images than the bundle's, which it has not imported. Returns whether there
+/// are any.
+fn report_kept_tags(bundle: &Bundle, data_dir: &Path) -> Result<bool, CommandError> {
     let library = Library::open(&data_dir.join("images"))
         .with_context(|| "the node's images cannot be read".to_owned())?;
+    let mut has_kept_tags = false;
     for name in &bundle.contents.images {
         let failed = || format!("image {name}");
         let offered = bundle.library().with_context(failed)?.find(name).with_context(failed)?;
@@ -130,10 +135,13 @@ fn report_kept_tags(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError
         if let (Some(offered), Some(own)) = (offered, own)
             && offered.info.id != own.info.id
         {
-            print_notice(&format!("{name} keeps its earlier image until a server installs the release"));
+            print_notice(&format!(
+                "{name} was not imported: the tag keeps its earlier image until the release moves it"
+            ));
+            has_kept_tags = true;
         }
     }
-    Ok(())
+    Ok(has_kept_tags)
 }
 
 /// Takes the bundle's code for those modules of an agent that have none. Its pods may have to start before a server installs

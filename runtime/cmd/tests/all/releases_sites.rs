@@ -151,7 +151,7 @@ fn names_a_tag_that_it_keeps(vendor: &Vendor, agent: &Machine) {
     let (_, first) = vendor.wait(&vendor.make("8", App::Works), &data);
     assert!(first.contains("The images are imported") && !first.contains(NOTICE), "{first}");
     let (_, second) = vendor.wait(&vendor.make("9", App::Works), &data);
-    assert!(second.contains(NOTICE), "{second}");
+    assert!(second.contains(NOTICE) && !second.contains("The images are imported"), "{second}");
 }
 
 /// The node `a` has a claim, and the node `b` takes its place.
