@@ -20,7 +20,7 @@ mod token;
 mod writes;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -89,6 +89,8 @@ struct Shared {
     /// Whether the node has gone on with its start from the mirror since it last had a server.
     cached: AtomicBool,
     api_link: watch::Sender<ApiLink>,
+    /// The overlay's position when the first page of the last list of pods was requested.
+    pods_requested: AtomicU64,
 }
 
 /// A request that no server has taken or refused for good.
@@ -179,6 +181,7 @@ impl NodeApi {
             no_delegations: Notify::new(),
             cached: AtomicBool::new(false),
             api_link: watch::Sender::new(ApiLink::default()),
+            pods_requested: AtomicU64::new(0),
         };
         let own = Self { shared: Arc::new(shared) };
         sampan_util::spawn(follow(Arc::downgrade(&own.shared), link, own.shared.presence.silence()));
@@ -384,7 +387,15 @@ impl NodeApi {
         if overlaid.is_some() && cursor.version == MIRROR_VERSION {
             return Ok(json_stream(Body::from(overlaid::expiry())));
         }
-        let position = mirror.position();
+        let mut position = mirror.position();
+        // All pages of a list are as old as the first one.
+        if let Some(ask) = overlaid.filter(|ask| ask.verb == Verb::List && ask.core() == "pods") {
+            if ask.page.is_empty() {
+                self.shared.pods_requested.store(position, Ordering::Relaxed);
+            } else {
+                position = self.shared.pods_requested.load(Ordering::Relaxed);
+            }
+        }
         let resumes = self.shared.remote.resumes_lists();
         let held = match ask {
             Some(ask) if resumes => CachedList::of(mirror, ask),

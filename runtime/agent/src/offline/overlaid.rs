@@ -182,7 +182,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
     use sampan_client::Informer;
     use tokio::sync::watch;
-    use tokio::time::{sleep, timeout};
+    use tokio::time::{Instant, sleep, timeout};
     use tokio_util::sync::CancellationToken;
 
     use super::super::{BoxError, NodeApi, Remote, json_stream};
@@ -190,18 +190,20 @@ mod tests {
     use crate::link::{Connected, LinkState};
     use crate::mirror::MirrorConfig;
 
-    /// A server without pods, whose lists take two seconds.
+    /// A server without pods. Its lists have two pages, each of which takes two seconds.
     struct SlowServer;
 
     #[async_trait::async_trait]
     impl Remote for SlowServer {
         async fn request(&self, request: Request<Full<Bytes>>) -> Result<Response<Body>, BoxError> {
-            if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+            let query = request.uri().query().unwrap_or_default();
+            if query.contains("watch=true") {
                 let silence = futures::stream::pending::<Result<Bytes, BoxError>>();
                 return Ok(json_stream(Body::from_stream(silence)));
             }
             sleep(Duration::from_secs(2)).await;
-            let list = json!({"metadata": {"resourceVersion": "7"}, "items": []});
+            let next_page = if query.contains("continue=") { "" } else { "second" };
+            let list = json!({"metadata": {"resourceVersion": "7", "continue": next_page}, "items": []});
             Ok(json_stream(list.to_string().into()))
         }
 
@@ -215,7 +217,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pods_that_expire_during_a_list_are_listed_again() {
+    async fn pods_that_expire_during_a_first_page_are_listed_again() {
+        lists_again_after_an_expiry_at(Duration::from_secs(1)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pods_that_expire_during_a_last_page_are_listed_again() {
+        lists_again_after_an_expiry_at(Duration::from_secs(3)).await;
+    }
+
+    async fn lists_again_after_an_expiry_at(moment: Duration) {
         let directory = tempfile::tempdir().unwrap();
         let config = MirrorConfig { directory: directory.path().into(), node: "edge".into(), limit: 1 << 20 };
         let mirror = Mirror::open(config).unwrap();
@@ -234,12 +245,14 @@ mod tests {
         let pods = Informer::<Pod>::new(kube::Api::all(api.client()), "spec.nodeName=edge");
         tokio::spawn(pods.run(CancellationToken::new()));
 
-        sleep(Duration::from_secs(1)).await;
+        sleep(moment).await;
         let position = mirror.expire_pods();
+        let expired = Instant::now();
 
         let mut listed = mirror.pods_listed().subscribe();
         let is_listed = listed.wait_for(|listed| *listed >= position);
-        timeout(Duration::from_secs(10), is_listed).await.unwrap().unwrap();
+        timeout(Duration::from_secs(20), is_listed).await.unwrap().unwrap();
+        assert!(expired.elapsed() >= Duration::from_secs(4), "a list from before the expiry has counted");
     }
 
     #[test]
