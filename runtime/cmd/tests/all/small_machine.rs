@@ -46,6 +46,14 @@ impl Cgroup {
         format!("echo $$ >{}/cgroup.procs", self.0.display())
     }
 
+    /// The number of its processes that compile a module.
+    fn compilers(&self) -> usize {
+        let processes = fs::read_to_string(self.0.join("cgroup.procs")).unwrap();
+        let commands =
+            processes.lines().filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok());
+        commands.filter(|command| command.contains("\0compile\0")).count()
+    }
+
     /// Runs sampan in it; returns the exit code and all output.
     fn run(&self, arguments: &[&str]) -> (Option<i32>, String) {
         // `sampan check` would start kubectl, which needs more memory than sampan.
@@ -271,4 +279,41 @@ async fn the_first_example_fits_into_a_machine_of_256_mb() {
     cluster.limits = Some(cgroup.enter());
     cluster.resume().await;
     cluster.said("Everything runs.").await;
+}
+
+#[tokio::test]
+#[ignore = "needs root, for a cgroup"]
+async fn a_small_node_runs_one_compiler_at_a_time() {
+    let cgroup = Cgroup::new("compilers", "128M");
+    let mut cluster = Cluster::new(Privileges::Root, &[]);
+    // The data makes the module large, so that it starts with baseline code. Its functions then keep the optimising
+    // compiler busy in the background.
+    let step = "(local.set 0 (i64.div_u (local.get 0) (i64.load (i32.wrap_i64 (local.get 0)))))";
+    let functions = format!("(func (param i64) {})", step.repeat(50)).repeat(800);
+    let data = format!(r#"(memory 80) (data (i32.const 0) "{}")"#, "x".repeat(4 << 20));
+    import(&cluster, "large", &format!(r#"(module (func (export "_start")) {functions} {data})"#));
+    import(&cluster, "small", r#"(module (func (export "_start")))"#);
+    // An import compiles too.
+    fs::remove_dir_all(cluster.data_dir().join("images/compiled")).unwrap();
+    cluster.limits = Some(cgroup.enter());
+    cluster.resume().await;
+
+    let run = async {
+        for name in ["large", "small"] {
+            cluster.create_pod(pod(name, name, json!({}))).await;
+            cluster.wait_for_phase(name, "Succeeded").await;
+        }
+    };
+    let mut most = 0;
+    let count = async {
+        loop {
+            most = most.max(cgroup.compilers());
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    tokio::select! {
+        () = run => {}
+        () = count => {}
+    }
+    assert_eq!(most, 1);
 }

@@ -4,7 +4,7 @@
 //! large ones alone, so that a burst of pods does not slow down the node.
 //!
 //! A large module may first be compiled by the baseline compiler. The optimising compiler follows in the background,
-//! one module at a time, and delays a compilation for which a pod waits only if memory is scarce (see `turn`). Baseline
+//! one module at a time, and delays a compilation for which a pod waits only on a small machine (see `turn`). Baseline
 //! code also stands in if the optimising compiler does not fit into memory; it is kept until there is optimised code.
 //! Before that, the node asks its [`CodeSource`] for optimised code, and stores that as its own. A build without compilers
 //! always asks.
@@ -359,6 +359,7 @@ impl Inner {
             _ if module.bytes.size() < LARGE_MODULE_BYTES => self.compile_slots.acquire().await,
             _ => self.compile_slots.acquire_many(self.permits).await,
         };
+        stage.set(Progress::Compiling { done: 0, total: 0 });
         let draft = self.stage_entry().await?;
         self.compiler.compile(module, job.mode(), None, &draft.code(), stage).await?;
         Ok(draft)

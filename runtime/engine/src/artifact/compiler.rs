@@ -10,15 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sampan_cri::Progress;
 use sampan_util::system::{PORTABLE_VARIABLE, is_portable};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 
 use super::child::CompileMode;
-use super::turn::TURNS;
 use super::{ArtifactError, CompilerError, Digest, ModuleBytes, ModuleError, ModuleSource, Target};
-use super::{child, footprint, progress};
+use super::{child, footprint, progress, turn};
 use crate::compilers::HAS_COMPILERS;
 use crate::engine::Tier;
 use sampan_images::single_flight::Stage;
@@ -125,8 +123,7 @@ impl Compiler {
             return Err(ArtifactError::NoCompiler);
         }
         // The wait does not count towards the time limit.
-        let _turn = TURNS.take(footprint::spare()).await;
-        stage.set(Progress::Compiling { done: 0, total: 0 });
+        let _turn = turn::take(stage).await;
         match self {
             Self::InProcess => {
                 in_process(

@@ -1,56 +1,32 @@
-//! Keeps compilers from running side by side while memory is scarce.
+//! Keeps compilers from running side by side on a small machine.
 //!
 //! Each of two compilers may stay within its limit, and together they still leave no memory for their code. The kernel
 //! then reads that code from the disk again and again, and work of seconds takes minutes.
 
-use futures::future::Either;
-use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use sampan_cri::Progress;
+use sampan_images::single_flight::Stage;
+use tokio::sync::{Mutex, MutexGuard};
 
-/// With fewer spare bytes than these, a compiler runs alone.
-const SCARCE_MEMORY: u64 = 64 << 20;
+/// The memory of the largest machine that runs one compiler at a time, in bytes. No large module fits into it, so a pod
+/// does not wait long. On a larger one, the eighth that compilers leave free is enough for their code.
+const SMALL_MACHINE: u64 = 128 << 20;
 
-/// The turns of all compilers of this process: those for pods, in the background, and for other nodes.
-pub(super) static TURNS: Turns = Turns::new();
+/// All compilers of this process share it: those for pods, in the background, and for other nodes.
+static TURN: Mutex<()> = Mutex::const_new(());
 
-/// See the module.
-pub(super) struct Turns(RwLock<()>);
-
-/// The permission to run a compiler, beside others or alone.
-pub(super) type Turn<'a> = Either<RwLockReadGuard<'a, ()>, RwLockWriteGuard<'a, ()>>;
-
-impl Turns {
-    const fn new() -> Self {
-        Self(RwLock::const_new(()))
+/// Waits until a compiler may start. It may run for as long as the result is kept.
+pub(super) async fn take(stage: &Stage) -> Option<MutexGuard<'static, ()>> {
+    // A total of zero means that the memory is unknown.
+    let is_small = (1..=SMALL_MACHINE).contains(&sampan_resources::memory().total);
+    if !is_small {
+        return None;
+    }
+    if let Ok(turn) = TURN.try_lock() {
+        return Some(turn);
     }
 
-    /// Waits until a compiler may start on a machine with `spare` bytes. Compilers start in the order of their requests.
-    pub(super) async fn take(&self, spare: u64) -> Turn<'_> {
-        if spare < SCARCE_MEMORY {
-            Either::Right(self.0.write().await)
-        } else {
-            Either::Left(self.0.read().await)
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::FutureExt as _;
-
-    use super::*;
-
-    #[test]
-    fn a_compiler_starts_beside_another_only_if_both_have_found_enough_memory() {
-        let (scarce, ample) = (24 << 20, 512 << 20);
-        let cases =
-            [(ample, ample, true), (ample, scarce, false), (scarce, ample, false), (scarce, scarce, false)];
-        for (first, second, is_shared) in cases {
-            let turns = Turns::new();
-            let running = turns.take(first).now_or_never().unwrap();
-            assert_eq!(turns.take(second).now_or_never().is_some(), is_shared, "{first}, {second}");
-
-            drop(running);
-            assert!(turns.take(second).now_or_never().is_some());
-        }
-    }
+    stage.set(Progress::Waiting);
+    let turn = TURN.lock().await;
+    stage.set(Progress::Compiling { done: 0, total: 0 });
+    Some(turn)
 }
