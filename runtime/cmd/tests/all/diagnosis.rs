@@ -105,6 +105,12 @@ async fn plant_objects(client: &kube::Client, node: &Machine) -> String {
 
 /// Makes a bundle, and checks that it has no secret; returns its files.
 fn bundle(machine: &Machine, tokens: &[&str]) -> BTreeMap<String, String> {
+    let files = bundle_files(machine);
+    assert_no_secrets(&files, tokens);
+    files
+}
+
+fn bundle_files(machine: &Machine) -> BTreeMap<String, String> {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("bundle.tar.gz");
     machine.ok(&["support-bundle", "--output", path.to_str().unwrap()]);
@@ -120,9 +126,13 @@ fn bundle(machine: &Machine, tokens: &[&str]) -> BTreeMap<String, String> {
     {
         assert!(serde_json::from_str::<Value>(text).is_ok(), "{name}");
     }
+    files
+}
+
+fn assert_no_secrets(files: &BTreeMap<String, String>, tokens: &[&str]) {
     let secrets = PLACES.map(planted).into_iter().chain(tokens.iter().map(ToString::to_string));
     for secret in secrets.chain(["PRIVATE KEY".to_owned()]) {
-        for (name, text) in &files {
+        for (name, text) in files {
             assert!(!name.contains(&secret), "{name}");
             assert!(
                 !text.contains(&secret) && !text.contains(&STANDARD_NO_PAD.encode(&secret)),
@@ -130,7 +140,6 @@ fn bundle(machine: &Machine, tokens: &[&str]) -> BTreeMap<String, String> {
             );
         }
     }
-    files
 }
 
 fn assert_complete(files: &BTreeMap<String, String>, source: &str) {
@@ -195,11 +204,13 @@ async fn the_bundle_of_an_agent_that_hangs_comes_from_its_mirror() {
     let pid = rustix::process::Pid::from_raw(process["pid"].as_i64().unwrap().try_into().unwrap()).unwrap();
     let files = until("the mirror has the pod", &agent, || async {
         rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
-        let files = bundle(&agent, &[&token, join_token.rsplit('.').next().unwrap()]);
+        let files = bundle_files(&agent);
         rustix::process::kill_process(pid, rustix::process::Signal::CONT).unwrap();
         files.keys().any(|name| name.starts_with("logs/pods/")).then_some(files)
     })
     .await;
+    // Before the mirror has the pod's Secret, nothing tells that the node's label has the same value.
+    assert_no_secrets(&files, &[&token, join_token.rsplit('.').next().unwrap()]);
     assert_complete(&files, "mirror");
     assert!(files["not-collected.txt"].contains("API: no response"));
 }
