@@ -7,8 +7,8 @@ use sampan_cri::Progress;
 use sampan_images::single_flight::Stage;
 use tokio::sync::{Mutex, MutexGuard};
 
-/// The memory of the largest machine that runs one compiler at a time, in bytes. No large module fits into it, so a pod
-/// does not wait long. On a larger one, the eighth that compilers leave free is enough for their code.
+/// The memory of the largest machine that runs one compiler at a time, in bytes. It can compile only modules with little
+/// code, so a pod does not wait long. On a larger machine, compilers leave more than 16 MiB free for their own code.
 const SMALL_MACHINE: u64 = 128 << 20;
 
 /// All compilers of this process share it: those for pods, in the background, and for other nodes.
