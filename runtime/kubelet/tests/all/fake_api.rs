@@ -21,7 +21,8 @@ struct Change {
     object: Value,
 }
 
-#[derive(Default)]
+/// Each request and each edit holds the lock from its first read to its last write. Otherwise a list could have the
+/// version of a pod that it lacks, and a patch could undo an edit.
 struct State {
     objects: BTreeMap<Key, Value>,
     version: u64,
@@ -29,11 +30,11 @@ struct State {
     /// Method and path of each write that changed something.
     writes: Vec<String>,
     tokens: u32,
+    changes: broadcast::Sender<Change>,
 }
 
 pub struct FakeApi {
     state: Mutex<State>,
-    changes: broadcast::Sender<Change>,
 }
 
 struct Target {
@@ -77,7 +78,15 @@ fn kind(resource: &str) -> (&'static str, &'static str) {
 
 impl FakeApi {
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), changes: broadcast::channel(65536).0 })
+        let state = State {
+            objects: BTreeMap::new(),
+            version: 0,
+            history: Vec::new(),
+            writes: Vec::new(),
+            tokens: 0,
+            changes: broadcast::channel(65536).0,
+        };
+        Arc::new(Self { state: Mutex::new(state) })
     }
 
     pub fn client(self: &Arc<Self>) -> kube::Client {
@@ -95,8 +104,7 @@ impl FakeApi {
     }
 
     pub fn list(&self, resource: &str) -> Vec<Value> {
-        let state = self.state.lock();
-        state.objects.iter().filter(|(key, _)| key.0 == resource).map(|(_, object)| object.clone()).collect()
+        self.state.lock().list(resource)
     }
 
     /// Number of writes whose method and path contain these texts.
@@ -105,6 +113,42 @@ impl FakeApi {
     }
 
     pub fn create(&self, resource: &str, namespace: &str, object: Value) -> Value {
+        self.state.lock().create(resource, namespace, object)
+    }
+
+    /// Changes an object as a user would.
+    pub fn edit(&self, resource: &str, namespace: &str, name: &str, edit: impl FnOnce(&mut Value)) {
+        let key = (resource.to_owned(), namespace.to_owned(), name.to_owned());
+        let mut state = self.state.lock();
+        let mut object = state.objects[&key].clone();
+        edit(&mut object);
+        state.put(key, object, "MODIFIED");
+    }
+
+    /// Deletes a pod with a grace period; 0 removes it at once.
+    pub fn delete_pod(&self, namespace: &str, name: &str, grace: i64) {
+        let key = ("pods".to_owned(), namespace.to_owned(), name.to_owned());
+        let mut state = self.state.lock();
+        let mut pod = state.objects[&key].clone();
+        pod["metadata"]["deletionTimestamp"] = json!(jiff::Timestamp::now().to_string());
+        pod["metadata"]["deletionGracePeriodSeconds"] = json!(grace);
+        state.put(key, pod, if grace == 0 { "DELETED" } else { "MODIFIED" });
+    }
+
+    async fn serve(&self, request: Request<kube::client::Body>) -> Response<Body> {
+        let (parts, body) = request.into_parts();
+        let body = body.collect().await.unwrap().to_bytes();
+        let body: Value = if body.is_empty() { Value::Null } else { serde_json::from_slice(&body).unwrap() };
+        self.state.lock().respond(&parts, body)
+    }
+}
+
+impl State {
+    fn list(&self, resource: &str) -> Vec<Value> {
+        self.objects.iter().filter(|(key, _)| key.0 == resource).map(|(_, object)| object.clone()).collect()
+    }
+
+    fn create(&mut self, resource: &str, namespace: &str, object: Value) -> Value {
         let (api_version, kind) = kind(resource);
         let mut object = object;
         object["apiVersion"] = json!(api_version);
@@ -124,52 +168,32 @@ impl FakeApi {
         self.put(key, object, "ADDED")
     }
 
-    fn put(&self, key: Key, mut object: Value, kind: &'static str) -> Value {
-        let mut state = self.state.lock();
-        state.version += 1;
-        object["metadata"]["resourceVersion"] = json!(state.version.to_string());
-        let change = Change { resource: key.0.clone(), version: state.version, kind, object: object.clone() };
+    fn put(&mut self, key: Key, mut object: Value, kind: &'static str) -> Value {
+        self.version += 1;
+        object["metadata"]["resourceVersion"] = json!(self.version.to_string());
+        let change = Change { resource: key.0.clone(), version: self.version, kind, object: object.clone() };
         if kind == "DELETED" {
-            state.objects.remove(&key);
+            self.objects.remove(&key);
         } else {
-            state.objects.insert(key, object.clone());
+            self.objects.insert(key, object.clone());
         }
-        state.history.push(change.clone());
+        self.history.push(change.clone());
         self.changes.send(change).ok();
         object
     }
 
-    /// Changes an object as a user would.
-    pub fn edit(&self, resource: &str, namespace: &str, name: &str, edit: impl FnOnce(&mut Value)) {
-        let mut object = self.get(resource, namespace, name).unwrap();
-        edit(&mut object);
-        self.put((resource.to_owned(), namespace.to_owned(), name.to_owned()), object, "MODIFIED");
-    }
-
-    /// Deletes a pod with a grace period; 0 removes it at once.
-    pub fn delete_pod(&self, namespace: &str, name: &str, grace: i64) {
-        let key = ("pods".to_owned(), namespace.to_owned(), name.to_owned());
-        let mut pod = self.get("pods", namespace, name).unwrap();
-        pod["metadata"]["deletionTimestamp"] = json!(jiff::Timestamp::now().to_string());
-        pod["metadata"]["deletionGracePeriodSeconds"] = json!(grace);
-        self.put(key, pod, if grace == 0 { "DELETED" } else { "MODIFIED" });
-    }
-
-    async fn serve(&self, request: Request<kube::client::Body>) -> Response<Body> {
-        let (parts, body) = request.into_parts();
+    fn respond(&mut self, parts: &http::request::Parts, body: Value) -> Response<Body> {
         let target = Target::parse(parts.uri.path());
         let query: BTreeMap<String, String> =
             url::form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes())
                 .into_owned()
                 .collect();
-        let body = body.collect().await.unwrap().to_bytes();
-        let body: Value = if body.is_empty() { Value::Null } else { serde_json::from_slice(&body).unwrap() };
         match (&parts.method, target.name.is_empty()) {
             (&Method::GET, true) if query.get("watch").is_some_and(|watch| watch == "true") => {
                 self.watch(&target, &query)
             }
             (&Method::GET, true) => self.list_answer(&target, &query),
-            (&Method::GET, false) => match self.get(&target.resource, &target.namespace, &target.name) {
+            (&Method::GET, false) => match self.objects.get(&target.key()).cloned() {
                 Some(object) => answer(200, &object),
                 None => not_found(&target),
             },
@@ -177,7 +201,8 @@ impl FakeApi {
             (&Method::POST, true) => {
                 self.note(&parts.method, parts.uri.path());
                 let name = body["metadata"]["name"].as_str().unwrap_or_default();
-                if self.get(&target.resource, &target.namespace, name).is_some() {
+                let key = (target.resource.clone(), target.namespace.clone(), name.to_owned());
+                if self.objects.contains_key(&key) {
                     return status(409, "AlreadyExists", "it exists");
                 }
                 answer(201, &self.create(&target.resource, &target.namespace, body))
@@ -192,18 +217,17 @@ impl FakeApi {
         }
     }
 
-    fn note(&self, method: &Method, path: &str) {
-        self.state.lock().writes.push(format!("{method} {path}"));
+    fn note(&mut self, method: &Method, path: &str) {
+        self.writes.push(format!("{method} {path}"));
     }
 
-    fn token(&self, body: &Value) -> Response<Body> {
-        let mut state = self.state.lock();
-        state.tokens += 1;
+    fn token(&mut self, body: &Value) -> Response<Body> {
+        self.tokens += 1;
         let seconds = body["spec"]["expirationSeconds"].as_i64().unwrap();
         let expires = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(seconds);
         let mut request = body.clone();
         request["status"] =
-            json!({ "token": format!("token-{}", state.tokens), "expirationTimestamp": expires.to_string() });
+            json!({ "token": format!("token-{}", self.tokens), "expirationTimestamp": expires.to_string() });
         answer(201, &request)
     }
 
@@ -214,23 +238,19 @@ impl FakeApi {
             .filter(|object| selected(object, target, query))
             .collect();
         let (api_version, kind) = kind(&target.resource);
-        let version = self.state.lock().version;
         answer(
             200,
             &json!({
                 "apiVersion": api_version, "kind": format!("{kind}List"),
-                "metadata": { "resourceVersion": version.to_string() }, "items": items
+                "metadata": { "resourceVersion": self.version.to_string() }, "items": items
             }),
         )
     }
 
     fn watch(&self, target: &Target, query: &BTreeMap<String, String>) -> Response<Body> {
         let from: u64 = query.get("resourceVersion").and_then(|version| version.parse().ok()).unwrap_or(0);
-        let state = self.state.lock();
         let live = tokio_stream::wrappers::BroadcastStream::new(self.changes.subscribe());
-        let past: Vec<Change> =
-            state.history.iter().filter(|change| change.version > from).cloned().collect();
-        drop(state);
+        let past: Vec<Change> = self.history.iter().filter(|change| change.version > from).cloned().collect();
         let (target, query) =
             (Target { name: String::new(), sub: String::new(), ..clone(target) }, query.clone());
         let stream = futures::stream::iter(past)
@@ -248,8 +268,8 @@ impl FakeApi {
         Response::builder().status(200).header("content-type", "application/json").body(body).unwrap()
     }
 
-    fn patch(&self, target: &Target, path: &str, body: &Value) -> Response<Body> {
-        let Some(object) = self.get(&target.resource, &target.namespace, &target.name) else {
+    fn patch(&mut self, target: &Target, path: &str, body: &Value) -> Response<Body> {
+        let Some(object) = self.objects.get(&target.key()).cloned() else {
             return not_found(target);
         };
         if let Some(uid) = body["metadata"]["uid"].as_str()
@@ -266,8 +286,8 @@ impl FakeApi {
         answer(200, &self.put(target.key(), patched, "MODIFIED"))
     }
 
-    fn delete(&self, target: &Target, path: &str, body: &Value) -> Response<Body> {
-        let Some(object) = self.get(&target.resource, &target.namespace, &target.name) else {
+    fn delete(&mut self, target: &Target, path: &str, body: &Value) -> Response<Body> {
+        let Some(object) = self.objects.get(&target.key()).cloned() else {
             return not_found(target);
         };
         if let Some(uid) = body["preconditions"]["uid"].as_str()
