@@ -108,7 +108,9 @@ fn run(arguments: &[OsString]) -> Result<(), ChildError> {
         Ok(json) => Some(serde_json::from_str::<Target>(&json).map_err(ChildError::InvalidTarget)?),
         Err(_) => None,
     };
-    apply_limits(memory).map_err(failed("setting the compiler's resource limits"))?;
+    // A server uses no page file for the modules of other nodes.
+    let can_page = mode != CompileMode::Paged && target.is_none();
+    apply_limits(memory, can_page).map_err(failed("setting the compiler's resource limits"))?;
     let (mut module, found) = read_module(mode, memory).map_err(failed("reading the module"))?;
     // A different digest also shows that the node stopped before it had sent the whole module.
     if found != digest {
@@ -158,10 +160,10 @@ fn parsed<T: std::str::FromStr>(argument: &OsStr) -> Result<T, ChildError> {
 }
 
 /// Lowers the priority, limits the memory, and makes this process the first that the kernel kills for memory.
-fn apply_limits(memory: u64) -> io::Result<()> {
+fn apply_limits(memory: u64, can_page: bool) -> io::Result<()> {
     system::prefer_for_oom_kill();
     // On Linux, only threads that start later get the lower priority: the one that enforces the limit must not wait for them.
-    footprint::enforce(memory)?;
+    footprint::enforce(memory, can_page)?;
     // The priority is that of guests: a pod that waits for its code is as important as one that runs. At a lower one, a
     // busy machine would leave it waiting for minutes.
     Ok(rustix::process::setpriority_process(None, system::NICE)?)

@@ -22,7 +22,10 @@ pub(super) const EXIT_OUT_OF_MEMORY: u8 = 66;
 pub(super) const MAX_PAGED: u64 = 96 << 20;
 /// The memory that the compiler needs even with a page file, in bytes.
 pub(super) const MIN_RESIDENT: u64 = 16 << 20;
-/// The size of that file. It is sparse.
+/// The bytes that a compiler leaves for its code and the node's, if it can start again with a page file. With less, the
+/// kernel reads that code from the disk again and again: many gigabytes for one module.
+const CODE_MEMORY: u64 = 12 << 20;
+/// The size of a page file. It is sparse.
 const PAGE_FILE: usize = 256 << 20;
 /// The least and the most time between two measurements, in nanoseconds. In between, it is the time in which the
 /// compiler could use up its room at a byte a nanosecond.
@@ -31,10 +34,23 @@ const INTERVAL: (u64, u64) = (5_000_000, 200_000_000);
 /// The bytes that a compiler may take beyond what is in use now. It leaves more than the default threshold of
 /// eviction, so that no pod is evicted for it.
 pub(super) fn spare() -> u64 {
-    match sampan_resources::memory() {
-        Memory { total: 0, .. } => u64::MAX,
-        Memory { total, available } => available.saturating_sub((total / 8).min(128 << 20)),
+    spare_of(sampan_resources::memory(), 0)
+}
+
+/// The same for a compiler that leaves at least `reserve` bytes.
+fn spare_of(Memory { total, available }: Memory, reserve: u64) -> u64 {
+    if total == 0 {
+        return u64::MAX;
     }
+    let share = (total / 8).min(128 << 20);
+    available.saturating_sub(share.max(reserve))
+}
+
+/// The bytes that a compiler may take beyond the `used` ones. `can_page` tells whether the node tries a page file after it.
+fn room(limit: u64, used: u64, can_page: bool, memory: Memory) -> u64 {
+    // A page file does not help a compiler that is small already, and a slow compilation is better than none.
+    let reserve = if can_page && used > MIN_RESIDENT { CODE_MEMORY } else { 0 };
+    limit.saturating_sub(used).min(spare_of(memory, reserve))
 }
 
 /// About how many bytes compiling a module takes on one thread. The factors were measured with programs in Rust, and
@@ -87,15 +103,16 @@ pub(super) fn exit_out_of_memory(needed: u64) -> ! {
     std::process::exit(EXIT_OUT_OF_MEMORY.into())
 }
 
-/// From now on, ends this process if it has more than `limit` bytes, or if others need the machine's memory.
+/// From now on, ends this process if it has more than `limit` bytes, or if others need the machine's memory. For `can_page`
+/// see [`room`].
 ///
 /// # Errors
 /// When no thread can be started.
-pub(super) fn enforce(limit: u64) -> io::Result<()> {
+pub(super) fn enforce(limit: u64, can_page: bool) -> io::Result<()> {
     let watch = move || {
         loop {
             let used = anonymous_memory(None);
-            let room = limit.saturating_sub(used).min(spare());
+            let room = room(limit, used, can_page, sampan_resources::memory());
             if room == 0 {
                 exit_out_of_memory(used + used / 4);
             }
@@ -103,4 +120,27 @@ pub(super) fn enforce(limit: u64) -> io::Result<()> {
         }
     };
     std::thread::Builder::new().name("memory".to_owned()).spawn(watch).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_compiler_leaves_memory_for_code_if_a_page_file_can_take_over() {
+        // In MiB: the machine's memory, how much of it is available, and the compiler's.
+        for (total, available, used, can_page, expected) in [
+            (64, 20, 30, true, 8),
+            (64, 10, 40, true, 0),
+            (64, 10, 40, false, 2),
+            (40, 10, 12, true, 5),
+            (256, 40, 40, true, 8),
+            // The memory is unknown, so only the limit counts.
+            (0, 0, 40, true, 60),
+        ] {
+            let memory = Memory { total: total << 20, available: available << 20 };
+            let found = room(100 << 20, used << 20, can_page, memory);
+            assert_eq!(found, expected << 20, "{total}, {available}, {used}, {can_page}");
+        }
+    }
 }
