@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::site::{NAMESPACE, Site};
+use crate::mirror::EventState;
 use crate::stand_in::ObjectName;
 
 /// How many seeds are run by default.
@@ -340,4 +341,42 @@ fn what_a_sites_clients_see_does_not_depend_on_its_link() {
         assert_eq!(cut.runs, linked.runs);
         assert_eq!(cut.server, linked.server);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_gets_new_pods_before_it_has_sent_the_events_of_an_outage() {
+    // At one round trip each, they take a minute.
+    const EVENTS: usize = 200;
+    clock::start();
+    let site = Site::start(1).await;
+    sleep(Duration::from_secs(5)).await;
+    site.apply(workload("page", "v1")).await;
+    sleep(Duration::from_secs(30)).await;
+
+    // The node replaces a pod alone, so that it has something to hand back.
+    site.set_link(false);
+    let evicted = site.world.lock().containers.keys().next().unwrap().clone();
+    site.world.lock().evictions.insert(evicted);
+    sleep(Duration::from_secs(60)).await;
+    let mirror = &site.machines["gateway-1"].mirror;
+    assert_eq!(mirror.withheld().len(), 1);
+    for number in 0..EVENTS {
+        let metadata = json!({"namespace": NAMESPACE, "name": format!("page.{number}")});
+        let pod = json!({"kind": "Pod", "namespace": NAMESPACE, "name": "page"});
+        let event = json!({"metadata": metadata, "involvedObject": pod, "reason": "Test"});
+        mirror.put_event(event, EventState::Unsent);
+    }
+
+    site.set_link(true);
+    let mut scaled = workload("page", "v1");
+    scaled["spec"]["replicas"] = json!(3);
+    site.apply(scaled).await;
+    sleep(Duration::from_secs(15)).await;
+    assert!(mirror.withheld().is_empty());
+    assert_eq!(site.world.lock().containers.len(), 3);
+    assert!(mirror.next_unsent_event().is_some());
+
+    sleep(Duration::from_secs(90)).await;
+    let events = site.list("v1", "Event").await;
+    assert_eq!(events.iter().filter(|event| event["reason"] == "Test").count(), EVENTS);
 }

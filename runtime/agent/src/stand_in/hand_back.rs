@@ -11,6 +11,7 @@ use sampan_apiserver::ON_THE_SPOT;
 use sampan_controllers::stand_in::{Report, status_patch};
 use sampan_util::backoff::Backoff;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::on_the_spot::ACTION_ANNOTATION;
@@ -60,7 +61,7 @@ pub(super) async fn run(stand_in: &StandIn) {
     loop {
         changes.mark_unchanged();
         reach.mark_unchanged();
-        let is_done = !stand_in.0.api.is_online() || courier.hand_back().await.is_ok();
+        let is_done = !stand_in.0.api.is_online() || courier.hand_back(&changes).await.is_ok();
         if is_done {
             backoff.reset();
         }
@@ -80,7 +81,8 @@ pub(super) async fn run(stand_in: &StandIn) {
 }
 
 impl Courier<'_> {
-    async fn hand_back(&mut self) -> Result<(), Unanswered> {
+    /// One round. It may leave events for the next one, if the mirror's `changes` make that begin at once.
+    async fn hand_back(&mut self, changes: &watch::Receiver<()>) -> Result<(), Unanswered> {
         let mirror = &self.stand_in.0.mirror;
         // The steps are independent, so one that a server keeps refusing does not hold up the others.
         let mut result = self.mark_restored().await;
@@ -93,6 +95,11 @@ impl Courier<'_> {
         while let Some(event) = mirror.next_unsent_event() {
             self.send_event(&event).await?;
             mirror.event_sent(&event);
+            // Over a slow link the events take minutes. The change may be the answer to a report, and the namespace gets
+            // no pods from the servers until a round has seen that.
+            if result.is_ok() && changes.has_changed().unwrap_or(false) {
+                break;
+            }
         }
         result
     }
