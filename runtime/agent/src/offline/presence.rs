@@ -15,6 +15,8 @@ use crate::quorum_check;
 const SILENCE: Duration = Duration::from_secs(7);
 /// The pause after a question could not be sent.
 const RETRY: Duration = Duration::from_secs(2);
+/// The interval at which an unanswered question is asked again.
+const REPEAT: Duration = Duration::from_secs(10);
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -59,14 +61,6 @@ impl Presence {
         loop {
             self.asked.notified().await;
             let generation = link.borrow().generation;
-            let answer = async {
-                loop {
-                    match remote.probe().await {
-                        Some(status) => return status,
-                        None => tokio::time::sleep(RETRY).await,
-                    }
-                }
-            };
             let falls_silent = async {
                 tokio::time::sleep(SILENCE).await;
                 tracing::warn!("the server does not respond; the node goes on alone");
@@ -78,7 +72,7 @@ impl Presence {
             tokio::select! {
                 biased;
                 _ = link.wait_for(has_ended) => {}
-                status = answer => {
+                status = ask(remote) => {
                     if quorum_check::is_doubtful(status) {
                         quorum_doubt.notify_one();
                     }
@@ -91,5 +85,91 @@ impl Presence {
             self.is_silent.send_if_modified(std::mem::take);
             self.settled.send_replace(());
         }
+    }
+}
+
+/// Asks the server until it answers.
+async fn ask(remote: &dyn Remote) -> StatusCode {
+    let question = || async {
+        loop {
+            match remote.probe().await {
+                Some(status) => return status,
+                None => tokio::time::sleep(RETRY).await,
+            }
+        }
+    };
+    // QUIC doubles the pause before it sends a lost packet again, so after a minute's outage the first question may wait
+    // for another minute. A new one leaves at once.
+    let repeats = async {
+        tokio::time::sleep(REPEAT).await;
+        loop {
+            if let Ok(status) = tokio::time::timeout(REPEAT, question()).await {
+                return status;
+            }
+        }
+    };
+    // The first question stays open, because a slow link may need longer than the interval.
+    tokio::select! {
+        biased;
+        status = question() => status,
+        status = repeats => status,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use http::{Request, Response};
+    use http_body_util::Full;
+    use sampan_apiserver::Body;
+    use tokio::time::{Instant, sleep, timeout};
+
+    use super::super::BoxError;
+    use super::*;
+
+    /// A server behind a link that loses all requests until it returns.
+    struct Distant {
+        link_returns: Instant,
+        round_trip: Duration,
+    }
+
+    #[async_trait::async_trait]
+    impl Remote for Distant {
+        async fn request(&self, _: Request<Full<Bytes>>) -> Result<Response<Body>, BoxError> {
+            if Instant::now() < self.link_returns {
+                std::future::pending::<()>().await;
+            }
+            sleep(self.round_trip).await;
+            Ok(Response::new(Body::empty()))
+        }
+
+        fn is_distant(&self) -> bool {
+            true
+        }
+
+        fn resumes_lists(&self) -> bool {
+            false
+        }
+    }
+
+    /// The seconds until a question has its answer.
+    async fn answered_after(outage: u64, round_trip: u64) -> u64 {
+        let begun = Instant::now();
+        let server = Distant {
+            link_returns: begun + Duration::from_secs(outage),
+            round_trip: Duration::from_secs(round_trip),
+        };
+        assert_eq!(timeout(Duration::from_secs(600), ask(&server)).await.unwrap(), StatusCode::OK);
+        begun.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_question_is_repeated() {
+        assert_eq!(answered_after(75, 1).await, 81);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_counts_that_takes_longer_than_the_interval() {
+        assert_eq!(answered_after(0, 25).await, 25);
     }
 }
