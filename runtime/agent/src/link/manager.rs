@@ -136,7 +136,7 @@ impl LinkManager {
                     Some(LinkEvent::QuorumChecked(id, good)) => {
                         asking = false;
                         if id == active.id && !good {
-                            let why = "the server has no quorum any more";
+                            let why = "the server does not respond, or has no quorum any more";
                             self.lost(why);
                             active.connection.close("this server has no quorum");
                             return Some(why.to_owned());

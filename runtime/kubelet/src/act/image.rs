@@ -283,7 +283,8 @@ impl ImagePuller<'_> {
             (Ok(()), reported) => {
                 if reported {
                     let took = duration(started.elapsed());
-                    let message = format!("Compiled image \"{image}\" for this machine in {took}");
+                    let message =
+                        format!("Compiled image \"{image}\" for this machine in {took}, including waiting");
                     self.report(EventType::Normal, "Compiled", message);
                 }
                 Ok(())
