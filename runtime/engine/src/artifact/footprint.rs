@@ -16,15 +16,18 @@ use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap};
 use sampan_resources::{Memory, anonymous_memory};
 use wasmparser::{Parser, Payload};
 
+use crate::system;
+
 /// Exit code: the compiler needs more memory; standard error has the estimate in bytes.
 pub(super) const EXIT_OUT_OF_MEMORY: u8 = 66;
 /// The largest estimate with which a module is compiled in a page file: that wears flash, and is slow.
 pub(super) const MAX_PAGED: u64 = 96 << 20;
 /// The memory that the compiler needs even with a page file, in bytes.
 pub(super) const MIN_RESIDENT: u64 = 16 << 20;
-/// The bytes that a compiler leaves for its code and the node's, if it can start again with a page file. With less, the
-/// kernel reads that code from the disk again and again: many gigabytes for one module.
-const CODE_MEMORY: u64 = 12 << 20;
+/// With fewer available bytes, the kernel may have no room for the code of the compiler and the node.
+const CODE_MEMORY: u64 = 16 << 20;
+/// A compiler that has waited for the disk more often than this is most likely reading its code again and again.
+const MAX_MAJOR_FAULTS: u64 = 512;
 /// The size of a page file. It is sparse.
 const PAGE_FILE: usize = 256 << 20;
 /// The least and the most time between two measurements, in nanoseconds. In between, it is the time in which the
@@ -34,23 +37,19 @@ const INTERVAL: (u64, u64) = (5_000_000, 200_000_000);
 /// The bytes that a compiler may take beyond what is in use now. It leaves more than the default threshold of
 /// eviction, so that no pod is evicted for it.
 pub(super) fn spare() -> u64 {
-    spare_of(sampan_resources::memory(), 0)
-}
-
-/// The same for a compiler that leaves at least `reserve` bytes.
-fn spare_of(Memory { total, available }: Memory, reserve: u64) -> u64 {
-    if total == 0 {
-        return u64::MAX;
+    match sampan_resources::memory() {
+        Memory { total: 0, .. } => u64::MAX,
+        Memory { total, available } => available.saturating_sub((total / 8).min(128 << 20)),
     }
-    let share = (total / 8).min(128 << 20);
-    available.saturating_sub(share.max(reserve))
 }
 
-/// The bytes that a compiler may take beyond the `used` ones. `can_page` tells whether the node tries a page file after it.
-fn room(limit: u64, used: u64, can_page: bool, memory: Memory) -> u64 {
-    // A page file does not help a compiler that is small already, and a slow compilation is better than none.
-    let reserve = if can_page && used > MIN_RESIDENT { CODE_MEMORY } else { 0 };
-    limit.saturating_sub(used).min(spare_of(memory, reserve))
+/// Whether a compiler with a heap of `used` bytes pushes its own code out of memory. It can then stay within its limit,
+/// and still read many gigabytes for one module.
+fn is_thrashing(used: u64, memory: Memory, major_faults: u64) -> bool {
+    // A page file would not help a compiler that is small already.
+    let is_large = used > MIN_RESIDENT;
+    let is_scarce = memory.total != 0 && memory.available < CODE_MEMORY;
+    is_large && is_scarce && major_faults > MAX_MAJOR_FAULTS
 }
 
 /// About how many bytes compiling a module takes on one thread. The factors were measured with programs in Rust, and
@@ -103,8 +102,8 @@ pub(super) fn exit_out_of_memory(needed: u64) -> ! {
     std::process::exit(EXIT_OUT_OF_MEMORY.into())
 }
 
-/// From now on, ends this process if it has more than `limit` bytes, or if others need the machine's memory. For `can_page`
-/// see [`room`].
+/// From now on, ends this process if it has more than `limit` bytes, or if others need the machine's memory. If it thrashes,
+/// it ends only with `can_page`, which means that the node tries a page file next: a slow compiler is better than none.
 ///
 /// # Errors
 /// When no thread can be started.
@@ -112,8 +111,10 @@ pub(super) fn enforce(limit: u64, can_page: bool) -> io::Result<()> {
     let watch = move || {
         loop {
             let used = anonymous_memory(None);
-            let room = room(limit, used, can_page, sampan_resources::memory());
-            if room == 0 {
+            let room = limit.saturating_sub(used).min(spare());
+            let gives_way =
+                can_page && is_thrashing(used, sampan_resources::memory(), system::major_faults());
+            if room == 0 || gives_way {
                 exit_out_of_memory(used + used / 4);
             }
             std::thread::sleep(Duration::from_nanos(room.clamp(INTERVAL.0, INTERVAL.1)));
@@ -127,20 +128,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_compiler_leaves_memory_for_code_if_a_page_file_can_take_over() {
-        // In MiB: the machine's memory, how much of it is available, and the compiler's.
-        for (total, available, used, can_page, expected) in [
-            (64, 20, 30, true, 8),
-            (64, 10, 40, true, 0),
-            (64, 10, 40, false, 2),
-            (40, 10, 12, true, 5),
-            (256, 40, 40, true, 8),
-            // The memory is unknown, so only the limit counts.
-            (0, 0, 40, true, 60),
+    fn only_a_large_compiler_that_keeps_reading_in_scarce_memory_thrashes() {
+        // The sizes are in MiB.
+        for (used, total, available, major_faults, expected) in [
+            (40, 64, 10, 600, true),
+            (45, 64, 10, 200, false),
+            (12, 40, 10, 600, false),
+            (40, 512, 64, 600, false),
+            (40, 0, 0, 600, false),
         ] {
             let memory = Memory { total: total << 20, available: available << 20 };
-            let found = room(100 << 20, used << 20, can_page, memory);
-            assert_eq!(found, expected << 20, "{total}, {available}, {used}, {can_page}");
+            let found = is_thrashing(used << 20, memory, major_faults);
+            assert_eq!(found, expected, "{used}, {total}, {available}, {major_faults}");
         }
     }
 }
