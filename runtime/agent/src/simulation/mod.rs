@@ -376,6 +376,11 @@ async fn a_site_gets_new_pods_before_it_has_sent_the_events_of_an_outage() {
     assert_eq!(site.world.lock().containers.len(), 3);
     assert!(mirror.next_unsent_event().is_some());
 
+    // The events of new pods come faster than the old ones leave.
+    for number in 0..EVENTS {
+        let metadata = json!({"namespace": NAMESPACE, "name": format!("new.{number}")});
+        mirror.put_event(json!({"metadata": metadata}), EventState::Sent);
+    }
     sleep(Duration::from_secs(90)).await;
     let events = site.list("v1", "Event").await;
     assert_eq!(events.iter().filter(|event| event["reason"] == "Test").count(), EVENTS);
