@@ -103,7 +103,7 @@ pub(super) fn exit_out_of_memory(needed: u64) -> ! {
 }
 
 /// From now on, ends this process if it has more than `limit` bytes, or if others need the machine's memory. If it thrashes,
-/// it ends only with `can_page`, which means that the node tries a page file next: a slow compiler is better than none.
+/// it ends only with `can_page`: where no page file can take over, a slow compiler is better than none.
 ///
 /// # Errors
 /// When no thread can be started.

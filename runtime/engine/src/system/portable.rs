@@ -34,7 +34,7 @@ fn find_program(name: &OsStr, search_path: &OsStr) -> PathBuf {
 /// The kernel makes its own choice. The compiler ends itself when memory runs short.
 pub(super) fn prefer_for_oom_kill() {}
 
-/// The compiler asks only when little memory is available, which this side cannot measure.
+/// The count matters only when little memory is available, which this side cannot measure.
 pub(super) fn major_faults() -> u64 {
     0
 }
