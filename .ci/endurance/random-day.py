@@ -28,6 +28,8 @@ from harness import UNAVAILABLE, Failure, Object, passed, run
 TOLERANCE = Usage(anonymous_mib=7, files=40, threads=4)
 # The part of the steps that have a fault.
 FAULT_RATE = 0.4
+# A machine gets the memory of a burst back within these seconds. Until then it may refuse large requests.
+RECOVERY = 6
 
 
 class Registry(http.server.SimpleHTTPRequestHandler):
@@ -143,6 +145,8 @@ class Day:
             # Work may fail during a fault.
             with contextlib.suppress(*((Failure, *UNAVAILABLE) if fault else ())):
                 result.result()
+        if fault in BURSTS:
+            time.sleep(RECOVERY)
         self.lab.await_health()
         eventually("the neighbours", self.witness.find_neighbours)
         eventually("the removal of what the step has left", lambda: tidy(self.lab))
