@@ -385,3 +385,25 @@ async fn a_site_gets_new_pods_before_it_has_sent_the_events_of_an_outage() {
     let events = site.list("v1", "Event").await;
     assert_eq!(events.iter().filter(|event| event["reason"] == "Test").count(), EVENTS);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_finds_the_named_target_port_of_a_service_in_its_workloads() {
+    use sampan_readiness::service::{PortCheck, examine};
+
+    clock::start();
+    let site = Site::start(1).await;
+    sleep(Duration::from_secs(5)).await;
+    let mut page = workload("page", "v1");
+    page["spec"]["replicas"] = json!(1);
+    page["spec"]["template"]["spec"]["containers"][0]["ports"] =
+        json!([{"name": "http", "containerPort": 8080}]);
+    site.apply(page).await;
+    sleep(Duration::from_secs(30)).await;
+
+    let mut pods = site.machines["gateway-1"].stand_in.workloads(NAMESPACE).remove(0).pods;
+    // The simulated kubelet gives its pods no addresses.
+    pods[0]["status"]["podIP"] = json!("10.42.0.2");
+    let service = json!({"spec": {"selector": {"app": "page"}}});
+    let found = examine(&service, &json!({"port": 80, "targetPort": "http"}), &pods, &[], &[]);
+    assert_eq!(found, PortCheck::Probe(vec!["10.42.0.2:8080".parse().unwrap()]));
+}

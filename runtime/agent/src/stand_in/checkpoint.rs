@@ -91,7 +91,7 @@ impl StandIn {
                 is_supplied: self.supplies(&share) == Some(Supplies::All),
                 shortfall: share.shortfall(&own),
                 waits_for_peer: share.waits_for_peer(&own),
-                pods: staying.map(|pod| json!({"metadata": pod.metadata, "status": pod.status})).collect(),
+                pods: staying.map(|pod| json!(pod)).collect(),
             });
         }
         found
