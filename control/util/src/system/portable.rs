@@ -21,6 +21,12 @@ pub fn peak_resident_bytes() -> u64 {
     u64::try_from(resource_usage().ru_maxrss).unwrap_or(0).saturating_mul(RESIDENT_UNIT)
 }
 
+/// How often this process has waited for a page from the disk.
+#[must_use]
+pub fn major_faults() -> u64 {
+    u64::try_from(resource_usage().ru_majflt).unwrap_or(0)
+}
+
 #[allow(unsafe_code, reason = "rustix has no `getrusage`")]
 fn resource_usage() -> libc::rusage {
     // SAFETY: the structure has only integers, for which zero is valid. The call writes only to it, and cannot fail with

@@ -61,7 +61,7 @@ impl Mirror {
         store.inspect(|store| store.put(key.clone(), row.event.text(), None));
         own.events.retain(|held| held.key != key);
         own.events.push_back(row);
-        // An event that the servers have makes room first: new ones must not push out those of an outage.
+        // Sent events are evicted first, so that new events do not evict the unsent ones of an outage.
         let oldest_sent = own.events.iter().position(|held| held.is_sent);
         if own.events.iter().filter(|held| !is_owed(held)).count() > MAX_EVENTS
             && let Some(oldest) = oldest_sent.or_else(|| own.events.iter().position(|held| !is_owed(held)))

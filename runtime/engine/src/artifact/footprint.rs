@@ -14,9 +14,8 @@ use std::time::Duration;
 use mimalloc::{Arena, ExternalMemory};
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap};
 use sampan_resources::{Memory, anonymous_memory};
+use sampan_util::system::major_faults;
 use wasmparser::{Parser, Payload};
-
-use crate::system;
 
 /// Exit code: the compiler needs more memory; standard error has the estimate in bytes.
 pub(super) const EXIT_OUT_OF_MEMORY: u8 = 66;
@@ -112,8 +111,7 @@ pub(super) fn enforce(limit: u64, can_page: bool) -> io::Result<()> {
         loop {
             let used = anonymous_memory(None);
             let room = limit.saturating_sub(used).min(spare());
-            let gives_way =
-                can_page && is_thrashing(used, sampan_resources::memory(), system::major_faults());
+            let gives_way = can_page && is_thrashing(used, sampan_resources::memory(), major_faults());
             if room == 0 || gives_way {
                 exit_out_of_memory(used + used / 4);
             }

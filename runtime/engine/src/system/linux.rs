@@ -19,17 +19,6 @@ pub(super) fn prefer_for_oom_kill() {
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
 }
 
-pub(super) fn major_faults() -> u64 {
-    let stat = sampan_util::bounded::read_small_string("/proc/self/stat").unwrap_or_default();
-    major_faults_in(&stat).unwrap_or(0)
-}
-
-fn major_faults_in(stat: &str) -> Option<u64> {
-    // The second field is the program's name in parentheses, which may contain anything. The count is the twelfth.
-    let (_, fields) = stat.rsplit_once(')')?;
-    fields.split_whitespace().nth(9)?.parse().ok()
-}
-
 /// `code` itself, unless its file system is mounted `noexec`. Then it is a sealed copy in memory, which all instances
 /// share and which is freed with its last mapping.
 pub(super) fn loadable(code: File) -> io::Result<File> {
@@ -94,12 +83,5 @@ mod tests {
         assert!(copy.write_all(b"x").is_err() && copy.set_len(0).is_err());
         original.set_len(0).unwrap();
         assert_eq!(result_of(copy), 7);
-    }
-
-    #[test]
-    fn major_faults_are_read_from_the_kernels_file() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194304 900 80 513 6 150 25 0 0 20 0 4 0 250 1000 10";
-        assert_eq!(major_faults_in(stat), Some(513));
-        assert_eq!(major_faults_in(""), None);
     }
 }

@@ -18,8 +18,6 @@ sampan_util::by_system! {
     pub(crate) fn own_program() -> PathBuf;
     /// Makes this process the first that the kernel kills for memory, if the kernel lets it choose.
     pub(crate) fn prefer_for_oom_kill();
-    /// How often this process has waited for a page from the disk; zero if that is unknown.
-    pub(crate) fn major_faults() -> u64;
 
     /// A file with the same content from which code can be loaded, positioned at its start if `code` was.
     pub(crate) fn loadable(code: File) -> io::Result<File>;

@@ -34,11 +34,6 @@ fn find_program(name: &OsStr, search_path: &OsStr) -> PathBuf {
 /// The kernel makes its own choice. The compiler ends itself when memory runs short.
 pub(super) fn prefer_for_oom_kill() {}
 
-/// The count matters only when little memory is available, which this side cannot measure.
-pub(super) fn major_faults() -> u64 {
-    0
-}
-
 /// Without a [`descriptor_path`], code is copied into memory, which every file system allows.
 pub(super) fn loadable(code: File) -> io::Result<File> {
     Ok(code)
