@@ -4,7 +4,7 @@ cut as soon as each wish has arrived, and flaps. Their clients must see the same
 
     .ci/network/offline-story.py SAMPAN SEED
 
-With an odd seed, each site has two machines. It takes about ten minutes, and needs root, nft and what Linux pods need.
+With an odd seed, each site has two machines. It takes about a quarter of an hour, and needs root, nft and what Linux pods need.
 """
 
 import http.client
@@ -22,6 +22,8 @@ from harness import Cluster, Failure, Object, attempt, check, isolate, passed, r
 SITES = {"linked": "192.0.2", "cut": "203.0.113"}
 SERVER = "198.51.100.1"
 WASM, LINUX = "sampan/toolbox", "localhost:5000/busybox:1"
+PORT = 8080
+READY_TIMEOUT = 90
 PREFIX = "/api/v1/namespaces/site-"
 # The applications that run all the time, with their kinds and fields.
 APPS: dict[str, tuple[str, Object]] = {
@@ -68,19 +70,24 @@ def manifest(api_version: str, kind: str, name: str, spec: Object) -> Object:
     return {"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": spec}
 
 
-def application(app: str, image: str, version: int, switches: Path) -> list[Object]:
-    """It serves its version, is ready while the switch `APP-VERSION` exists, and overfills its volume at `fill-APP`."""
+def application(app: str, image: str, version: int, port: int, switches: Path) -> list[Object]:
+    """It serves its version, is ready while the switch `APP-VERSION` exists, and overfills its volume at `fill-APP`.
+
+    Its Service leads to `port`, by a name that changes with each version.
+    """
     script = (
-        f"echo {version} >/data/index.html; httpd -p 8080 -h /data; until rm /site/fill-{app} 2>/dev/null; do sleep 1; done; "
+        f"echo {version} >/data/index.html; httpd -p {PORT} -h /data; until rm /site/fill-{app} 2>/dev/null; do sleep 1; done; "
         "head -c 3000000 /dev/zero >/data/cache; sleep 999999"
     )
     probe = {"exec": {"command": ["test", "-e", f"/site/{app}-{version}"]}, "periodSeconds": 2, "timeoutSeconds": 20}
-    pods = template(app, image, script, switches, readinessProbe={**probe, "failureThreshold": 1})
+    target = f"http-{version}"
+    ports = [{"name": target, "containerPort": port}]
+    pods = template(app, image, script, switches, ports=ports, readinessProbe={**probe, "failureThreshold": 1})
     kind, fields = APPS[app]
     path = {"path": "/", "pathType": "Prefix", "backend": {"service": {"name": app, "port": {"number": 80}}}}
     return [
         manifest("apps/v1", kind, app, {"selector": {"matchLabels": {"app": app}}, "template": pods, **fields}),
-        manifest("v1", "Service", app, {"selector": {"app": app}, "ports": [{"port": 80, "targetPort": 8080}]}),
+        manifest("v1", "Service", app, {"selector": {"app": app}, "ports": [{"port": 80, "targetPort": target}]}),
         manifest("networking.k8s.io/v1", "Ingress", app, {"rules": [{"host": app, "http": {"paths": [path]}}]}),
     ]
 
@@ -140,7 +147,8 @@ class Story(Cluster):
             run("ip", "-batch", "-", stdin=f"link add {site} up type bridge\naddress add {network}.1/24 dev {site}")
             for number in self.numbers:
                 self.start_machine(site, number)
-            spec = {"siteSelector": {"matchLabels": {"sampan.dev/site": site}}, "readyTimeout": "90s", "minReady": "2s"}
+            selector = {"matchLabels": {"sampan.dev/site": site}}
+            spec = {"siteSelector": selector, "readyTimeout": f"{READY_TIMEOUT}s", "minReady": "2s"}
             run(self.sampan, "apply", "-f", "-", stdin=json.dumps(manifest("sampan.dev/v1", "Release", site, spec)))
         self.wait("the nodes", lambda: run(self.sampan, "get", "nodes").count(" Ready ") == len(SITES) * len(self.numbers))
 
@@ -235,11 +243,13 @@ class Story(Cluster):
         self.eventually("the server has the same state for both sites", is_adopted)
         check("the reconnection has replaced no pod", self.uids_at("cut") - before, set())
 
-    def ship(self, versions: dict[str, int]) -> None:
+    def ship(self, versions: dict[str, int], port: int = PORT) -> None:
+        """Ships these versions of the applications. The Service of the newest one leads to `port`."""
         for site in SITES:
             objects = [schedule("close", WASM, self.switches(site)), schedule("backup", LINUX, self.switches(site))]
             for app, image in self.images.items():
-                objects += application(app, image, versions[app], self.switches(site))
+                target = port if versions[app] == self.version else PORT
+                objects += application(app, image, versions[app], target, self.switches(site))
             documents = "".join(f"---\n{json.dumps(one)}\n" for one in objects)
             bundle, key = self.work / f"{site}.bundle", self.work / "vendor.pem"
             options = ("--name", site, "--key", key, "--version", str(self.version))
@@ -261,12 +271,12 @@ class Story(Cluster):
         self.eventually("both sites have the first release", lambda: {self.release_of(site) for site in SITES} == {"1 Ready"})
         self.both_serve("they serve it")
 
-    def release(self, app: str, is_good: bool) -> None:
+    def release(self, app: str, gets_ready: bool = True, port: int = PORT) -> None:
         self.reconnect()
         self.version += 1
-        if is_good:
+        if gets_ready:
             self.set_switch(f"{app}-{self.version}", True)
-        self.ship({other: int(version) for other, version in self.expected.items()} | {app: self.version})
+        self.ship({other: int(version) for other, version in self.expected.items()} | {app: self.version}, port)
 
         def has_switched(site: str) -> bool:
             return f"/site/{app}-{self.version}" in json.dumps(self.pods_at(site))
@@ -275,13 +285,19 @@ class Story(Cluster):
         # The pod and the Delegations come by different watches.
         time.sleep(1)
         self.set_cut(True)
-        if is_good:
+        cut_at = time.monotonic()
+        if gets_ready and port == PORT:
             self.expected[app] = str(self.version)
             self.eventually(
                 f"the update of {app} ends at the linked site", lambda: self.release_of("linked") == f"{self.version} Ready"
             )
+            # A node that took the version for bad would go back at the end of this time.
+            time.sleep(max(0, cut_at + READY_TIMEOUT + 15 - time.monotonic()))
         else:
-            self.eventually(f"a bad {app} is rolled back at the linked site", lambda: "RolledBack" in self.release_of("linked"))
+            fault = "has a dead port" if gets_ready else "does not get ready"
+            self.eventually(
+                f"a {app} that {fault} is rolled back at the linked site", lambda: "RolledBack" in self.release_of("linked")
+            )
             self.eventually("it is gone at the other site too", lambda: not has_switched("cut"))
         self.both_serve("both sites serve the right version")
 
@@ -346,8 +362,9 @@ class Story(Cluster):
             partial(self.probes, any_app()),
             partial(self.eviction, any_app()),
             partial(self.deletion, any_app()),
-            partial(self.release, any_app(), is_good=True),
-            partial(self.release, any_app(), is_good=False),
+            partial(self.release, any_app()),
+            partial(self.release, any_app(), gets_ready=False),
+            partial(self.release, any_app(), port=PORT + 1),
             self.power_cut,
         ]
         self.random.shuffle(episodes)

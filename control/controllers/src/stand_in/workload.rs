@@ -242,7 +242,7 @@ impl Workload {
     }
 
     /// Whether a pod that runs or starts is not from the newest template, though an update is to replace it.
-    pub(super) fn is_outdated(&self, pod: &ObjectMeta) -> bool {
+    pub fn is_outdated(&self, pod: &ObjectMeta) -> bool {
         let is_replaced = match self {
             Self::Deployment(share) => {
                 share.deployment.spec.as_ref().is_some_and(|spec| spec.paused != Some(true))

@@ -1,5 +1,6 @@
 //! Copies of a release's objects from before its switch, and the way back to them without a server.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -46,8 +47,12 @@ pub struct WorkloadState {
     pub waits_for_peer: bool,
     /// Whether the node holds the images and objects of its templates.
     pub is_supplied: bool,
+    /// Whether other nodes have pods of it too.
+    pub has_other_nodes: bool,
     /// Its pods that are not being deleted.
     pub pods: Vec<Value>,
+    /// The names of its pods that an update is to replace.
+    pub outdated_pods: BTreeSet<String>,
 }
 
 /// See the module. It is only a name: the copies are in the mirror, and outlast restarts.
@@ -86,12 +91,15 @@ impl StandIn {
             let own: Vec<Pod> =
                 pods.iter().filter(|pod| share.workload.controls(&pod.metadata)).cloned().collect();
             let staying = own.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
+            let outdated = own.iter().filter(|pod| share.workload.is_outdated(&pod.metadata));
             found.push(WorkloadState {
                 name: name_of(&delegation),
                 is_supplied: self.supplies(&share) == Some(Supplies::All),
                 shortfall: share.shortfall(&own),
                 waits_for_peer: share.waits_for_peer(&own),
+                has_other_nodes: share.has_other_nodes,
                 pods: staying.map(|pod| json!(pod)).collect(),
+                outdated_pods: outdated.filter_map(|pod| pod.metadata.name.clone()).collect(),
             });
         }
         found

@@ -10,6 +10,7 @@
 
 mod judge;
 mod order;
+mod ports;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,7 +31,8 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::Instant;
 
 use self::judge::{Judge, Look, Stage, State};
-pub(crate) use self::order::{Answer, GUARD, Order, Progress, Task, Terms};
+pub(crate) use self::order::{Answer, GUARD, Order, Progress, Task, Terms, name_of};
+pub(crate) use self::ports::GuardedPort;
 use crate::health::{Restarts, Sample};
 use crate::workloads::text;
 
@@ -286,16 +288,7 @@ impl Guard {
     async fn dead_port(&self, terms: &Terms) -> Option<String> {
         let workloads = self.stand_in.workloads(&terms.namespace);
         for guarded in &terms.ports {
-            let Some(selector) = service::selector(guarded) else { continue };
-            let is_selected =
-                |pod: &&Value| selector.matches_by(|key| pod.pointer("/metadata/labels")?.get(key)?.as_str());
-            let pods: Vec<Value> =
-                workloads.iter().flat_map(|workload| &workload.pods).filter(is_selected).cloned().collect();
-            // Its pods may be on the site's other nodes.
-            if pods.is_empty() {
-                continue;
-            }
-            let state = match service::examine(guarded, service::ports(guarded).first()?, &pods, &[], &[]) {
+            let state = match guarded.examine(&workloads) {
                 PortCheck::Decided(state) => state,
                 PortCheck::Probe(addresses) => {
                     let refusals = futures::future::join_all(
@@ -306,7 +299,7 @@ impl Guard {
                 }
             };
             if let PartState::Broken(why) = state {
-                return Some(format!("Service {}: {why}", text(guarded, "/metadata/name")));
+                return Some(format!("Service {}: {why}", guarded.service_name()));
             }
         }
         None

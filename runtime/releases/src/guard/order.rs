@@ -2,9 +2,18 @@
 
 use sampan_agent::stand_in::ObjectName;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::GuardedPort;
+use crate::workloads::text;
 
 /// The name of the call.
 pub(crate) const GUARD: &str = "releases/guard";
+
+/// What the calls name an object by.
+pub(crate) fn name_of(object: &Value) -> ObjectName {
+    ObjectName { kind: text(object, "/kind").to_owned(), name: text(object, "/metadata/name").to_owned() }
+}
 
 /// A call. Each can be repeated. The node answers with an [`Answer`] once its files have all that it has received.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,9 +64,9 @@ pub(crate) struct Terms {
     pub(crate) ready_timeout: u64,
     pub(crate) min_ready: u64,
     pub(crate) probation: u64,
-    /// A Service for each port that has worked before, with only that port.
+    /// The ports that have worked before.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) ports: Vec<serde_json::Value>,
+    pub(crate) ports: Vec<GuardedPort>,
     /// The copy of the claims that going back puts back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) copy: Option<crate::state::DataCopy>,

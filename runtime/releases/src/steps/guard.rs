@@ -13,7 +13,7 @@ use super::Worker;
 use super::probe::exempt_name;
 use crate::api::Release;
 use crate::error::ReleaseError;
-use crate::guard::{Answer, GUARD, Order, Progress, Task, Terms};
+use crate::guard::{Answer, GUARD, GuardedPort, Order, Progress, Task, Terms, name_of};
 use crate::records;
 use crate::serving;
 use crate::state::{Report, Revision, Status, Step, Switch};
@@ -44,10 +44,6 @@ pub(super) enum Heard {
 
 fn id_of(revision: &Revision) -> String {
     records::key(&json!([revision.bundle.digest, revision.variables]))
-}
-
-fn name_of(object: &Value) -> ObjectName {
-    ObjectName { kind: text(object, "/kind").to_owned(), name: text(object, "/metadata/name").to_owned() }
 }
 
 /// An object without its metadata, whose changes nodes need not see.
@@ -107,8 +103,7 @@ impl Worker<'_> {
             let target = release.applier.target(service).await.map_err(ReleaseError::from)?;
             let has_worked =
                 |port: &&Value| switch.baseline.worked.contains(&serving::key(&target, &service::part(port)));
-            let selector = service.pointer("/spec/selector");
-            let guarded = |port: &Value| json!({"metadata": {"name": target.name}, "spec": {"selector": selector, "ports": [port]}});
+            let guarded = |port: &Value| GuardedPort::new(service, port, objects);
             ports.extend(service::ports(service).iter().filter(has_worked).map(guarded));
         }
         let terms = Terms {
