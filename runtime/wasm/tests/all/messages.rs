@@ -260,15 +260,19 @@ async fn messages_that_were_not_handled_reach_the_next_pod() {
 
     site.publish("in/a", "meanwhile").await;
     site.write("config/fix", "");
-    site.config.resources.memory_limit_bytes = Some(64 << 20);
     let second = site.start("alarm-cdfghjklmb-ccccc").await;
     for line in
         ["handled in/a needs fix", "handled in/b awaits fix", "called in/a trap", "handled in/a meanwhile"]
     {
         site.logs(&second, line, 1).await;
     }
-    site.logs(&second, "handled in/a xxx", 1).await;
     assert_eq!(site.lines(&second, "called in/a good").await, [""; 0]);
+    site.stop(&second, TEST_TIMEOUT).await;
+
+    // The large message gets a pod of its own: the guest prints it in parts, between which other calls' lines would land.
+    site.config.resources.memory_limit_bytes = Some(64 << 20);
+    let third = site.start("alarm-dfghjklmbc-ddddd").await;
+    site.logs(&third, "handled in/a xxx", 1).await;
 }
 
 #[ignore = "needs Debian's mosquitto; .ci/run runs it"]
