@@ -228,6 +228,17 @@ impl Workload {
         self.template_of(pod).is_some_and(|template| Some(template) == newest)
     }
 
+    /// Whether a pod is certainly from the newest template that the servers have. They pause the share of a Deployment
+    /// whose newest template they withhold from the node.
+    pub fn is_known_to_be_updated(&self, pod: &ObjectMeta) -> bool {
+        !self.is_paused() && self.is_updated(pod)
+    }
+
+    fn is_paused(&self) -> bool {
+        let Self::Deployment(share) = self else { return false };
+        share.deployment.spec.as_ref().is_none_or(|spec| spec.paused == Some(true))
+    }
+
     /// How many pods should run at all times; a Job's pods come and go.
     pub fn wanted_pods(&self) -> usize {
         let count = |replicas: Option<i32>| usize::try_from(replicas.unwrap_or(1)).unwrap_or_default();
@@ -242,11 +253,9 @@ impl Workload {
     }
 
     /// Whether a pod that runs or starts is not from the newest template, though an update is to replace it.
-    pub fn is_outdated(&self, pod: &ObjectMeta) -> bool {
+    pub(super) fn is_outdated(&self, pod: &ObjectMeta) -> bool {
         let is_replaced = match self {
-            Self::Deployment(share) => {
-                share.deployment.spec.as_ref().is_some_and(|spec| spec.paused != Some(true))
-            }
+            Self::Deployment(_) => !self.is_paused(),
             Self::StatefulSet(share) => stateful_set::alone::rolls(&share.set, pod),
             Self::DaemonSet(share) => {
                 let strategy = share.set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());

@@ -407,3 +407,20 @@ async fn a_node_finds_the_named_target_port_of_a_service_in_its_workloads() {
     let found = examine(&service, &json!({"port": 80, "targetPort": "http"}), &pods, &[], &[]);
     assert_eq!(found, PortCheck::Probe(vec!["10.42.0.2:8080".parse().unwrap()]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_pods_of_a_paused_deployment_do_not_count_as_updated() {
+    clock::start();
+    let site = Site::start(1).await;
+    sleep(Duration::from_secs(5)).await;
+    for (version, is_paused, updated) in [("v1", false, 1), ("v2", true, 0), ("v2", false, 1)] {
+        let mut page = workload("page", version);
+        page["spec"]["replicas"] = json!(1);
+        page["spec"]["paused"] = json!(is_paused);
+        site.apply(page).await;
+        sleep(Duration::from_secs(60)).await;
+
+        let state = site.machines["gateway-1"].stand_in.workloads(NAMESPACE).remove(0);
+        assert_eq!((state.pods.len(), state.updated_pods.len()), (1, updated), "{version} {is_paused}");
+    }
+}

@@ -51,8 +51,8 @@ pub struct WorkloadState {
     pub has_other_nodes: bool,
     /// Its pods that are not being deleted.
     pub pods: Vec<Value>,
-    /// The names of its pods that an update is to replace.
-    pub outdated_pods: BTreeSet<String>,
+    /// The names of its pods that are certainly from its newest template.
+    pub updated_pods: BTreeSet<String>,
 }
 
 /// See the module. It is only a name: the copies are in the mirror, and outlast restarts.
@@ -91,7 +91,7 @@ impl StandIn {
             let own: Vec<Pod> =
                 pods.iter().filter(|pod| share.workload.controls(&pod.metadata)).cloned().collect();
             let staying = own.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
-            let outdated = own.iter().filter(|pod| share.workload.is_outdated(&pod.metadata));
+            let updated = own.iter().filter(|pod| share.workload.is_known_to_be_updated(&pod.metadata));
             found.push(WorkloadState {
                 name: name_of(&delegation),
                 is_supplied: self.supplies(&share) == Some(Supplies::All),
@@ -99,7 +99,7 @@ impl StandIn {
                 waits_for_peer: share.waits_for_peer(&own),
                 has_other_nodes: share.has_other_nodes,
                 pods: staying.map(|pod| json!(pod)).collect(),
-                outdated_pods: outdated.filter_map(|pod| pod.metadata.name.clone()).collect(),
+                updated_pods: updated.filter_map(|pod| pod.metadata.name.clone()).collect(),
             });
         }
         found

@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 use super::name_of;
 use crate::workloads::text;
 
+/// The result where a node's pods do not tell whether a port works.
+const NO_VERDICT: PortCheck = PortCheck::Decided(PartState::Absent);
+
 /// A port that has worked before an update.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GuardedPort {
@@ -59,18 +62,21 @@ impl GuardedPort {
         text(&self.service, "/metadata/name")
     }
 
-    /// Judges the port by the node's workloads. It is [`PartState::Absent`] if these do not tell.
+    /// Judges the port by the node's workloads.
     pub(super) fn examine(&self, workloads: &[WorkloadState]) -> PortCheck {
         let mut pods = Vec::new();
         let mut represented = Vec::new();
         for workload in workloads {
             for pod in &workload.pods {
                 // A pod that waits for its turn has the ports of the previous version.
-                let is_outdated = workload.outdated_pods.contains(text(pod, "/metadata/name"));
-                if is_outdated || !selects(&self.service, pod) {
+                let is_updated = workload.updated_pods.contains(text(pod, "/metadata/name"));
+                if !is_updated || !selects(&self.service, pod) {
                     continue;
                 }
-                if is_representative(workload) && pod_readiness(pod).is_ready() {
+                if !is_representative(workload) {
+                    return NO_VERDICT;
+                }
+                if pod_readiness(pod).is_ready() {
                     represented.push(&workload.name);
                 }
                 pods.push(pod.clone());
@@ -79,7 +85,7 @@ impl GuardedPort {
         let can_judge = !pods.is_empty() && self.backends.iter().all(|name| represented.contains(&name));
         match service::ports(&self.service).first() {
             Some(port) if can_judge => service::examine(&self.service, port, &pods, &[], &[]),
-            _ => PortCheck::Decided(PartState::Absent),
+            _ => NO_VERDICT,
         }
     }
 }
@@ -87,8 +93,6 @@ impl GuardedPort {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const NO_VERDICT: PortCheck = PortCheck::Decided(PartState::Absent);
 
     fn object(kind: &str, name: &str) -> Value {
         let labels = json!({"app": "shop"});
@@ -102,7 +106,7 @@ mod tests {
         GuardedPort::new(&service, &json!({"port": 80, "targetPort": "http"}), objects)
     }
 
-    /// A workload with a ready pod for each name of a port. The pods are named after their ports.
+    /// A workload with a ready pod for each name of a port. The pods are named after their ports, and `old` is outdated.
     fn workload(object: &Value, ports: &[&str]) -> WorkloadState {
         let pod = |name: &&str| {
             let metadata = json!({"name": name, "labels": {"app": "shop"}});
@@ -118,7 +122,7 @@ mod tests {
             is_supplied: true,
             has_other_nodes: true,
             pods: ports.iter().map(pod).collect(),
-            outdated_pods: ["old".to_owned()].into(),
+            updated_pods: ports.iter().filter(|name| **name != "old").map(ToString::to_string).collect(),
         }
     }
 
@@ -160,6 +164,8 @@ mod tests {
         let port = guarded(std::slice::from_ref(&database));
         let mut here = workload(&database, &["replica"]);
         assert_eq!(port.examine(std::slice::from_ref(&here)), NO_VERDICT);
+        // An operator may have made it, so that the version's objects do not name it.
+        assert_eq!(guarded(&[]).examine(std::slice::from_ref(&here)), NO_VERDICT);
         here.has_other_nodes = false;
         assert!(is_dead(&port.examine(&[here])));
     }
