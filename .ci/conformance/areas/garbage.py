@@ -85,6 +85,8 @@ def second_owner(test):
         pods.patch(one["metadata"]["name"], {"metadata": {"ownerReferences": [owner]}}, STRATEGIC)
     controllers.delete("going", propagationPolicy="Foreground", preconditions={"uid": going["metadata"]["uid"]})
     eventually(lambda: not controllers.exists("going"), "the controller is gone")
+    # The controller may have replaced a pod just before it has seen its own deletion.
+    eventually(lambda: len(pods.items()) <= 5, "the other pods are gone")
     left = pods.items()
     equal(len(left), 5)
     for one in left:

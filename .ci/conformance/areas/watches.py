@@ -111,10 +111,12 @@ def same_order(test):
                 there.append(name)
             number += 1
 
+    # From version 0, the first watch would begin with the objects that exist by then, in the order of their names.
+    version = maps.list()["metadata"]["resourceVersion"]
     producer = threading.Thread(target=produce)
     producer.start()
     try:
-        watches, version = [], "0"
+        watches = []
         for _ in range(60):
             watches.append(maps.watch(version))
             events = [watch.next()["object"]["metadata"]["resourceVersion"] for watch in watches]
