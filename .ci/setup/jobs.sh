@@ -61,9 +61,17 @@ await_jobs() {
   done
 }
 
-# failures LOG: the panics of Rust's tests, or else the last lines.
+# failures LOG: the panics of Rust's tests, the failed steps of a scenario, or else the last lines. They are few, so that the
+# end of the output has room for those of several jobs.
 failures() {
-  if grep -aq 'panicked at' "$1"; then grep -a -A 3 'panicked at' "$1" | tail -n 24; else tail -n 24 "$1"; fi | cut -c 1-300
+  local pattern
+  for pattern in 'panicked at' '^FAILED' '^error'; do
+    if grep -aq "$pattern" "$1"; then
+      grep -a -A 3 "$pattern" "$1" | tail -n 8 | cut -c 1-300
+      return
+    fi
+  done
+  tail -n 8 "$1" | cut -c 1-300
 }
 
 # Prints the ID of a job that has ended, if there is one. `wait -n` would miss those that ended before it was called.
