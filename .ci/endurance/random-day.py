@@ -25,7 +25,9 @@ from day_work import CONFIG_MAPS, PODS, WORK, Step, pod_spec, tidy
 from harness import UNAVAILABLE, Failure, Object, passed, run
 
 # What a machine at rest may hold beyond its level after the first round: the Deployments' pods vary in number.
-TOLERANCE = Usage(anonymous_mib=7, files=40, threads=4)
+# The server's events and histories take a quarter of an hour to fill, and add 5 MiB. In the heap of glibc, which libfaketime
+# needs, the gaps between them grow for half an hour, and add 5 MiB more.
+TOLERANCES = {"server": Usage(anonymous_mib=13, files=40, threads=4), "agent": Usage(anonymous_mib=7, files=40, threads=4)}
 # The part of the steps that have a fault.
 FAULT_RATE = 0.4
 # A machine gets the memory of a burst back within these seconds. Until then it may refuse large requests.
@@ -162,8 +164,8 @@ class Day:
 
     def is_at_level(self) -> bool:
         for machine in self.lab.machines:
-            now, level = machine.usage(), self.level[machine.name]
-            if any(value > vars(level)[name] + vars(TOLERANCE)[name] for name, value in vars(now).items()):
+            now, level, tolerance = machine.usage(), self.level[machine.name], TOLERANCES[machine.name]
+            if any(value > vars(level)[name] + vars(tolerance)[name] for name, value in vars(now).items()):
                 raise Failure(f"the {machine.name} has {now}, and had {level}")
         return True
 
