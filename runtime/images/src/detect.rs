@@ -7,6 +7,7 @@ use wasmparser::{
 
 use super::Flavor;
 use crate::candidates::is_like_final;
+use crate::shape;
 
 /// The name of the custom section with which a guest lets its instances serve further requests.
 const REUSE_SECTION: &str = "sampan.reuse";
@@ -105,6 +106,7 @@ const FEATURES: WasmFeatures = WasmFeatures::WASM3
 /// When it cannot be run here.
 pub fn detect(bytes: &[u8]) -> Result<Flavor, Unrunnable> {
     recognise_other_format(bytes)?;
+    shape::check(bytes)?;
     let outline = ModuleSummary::read(bytes).map_err(invalid)?;
     if outline.has_shared_memory {
         return Err(Unrunnable::Feature {
@@ -149,6 +151,7 @@ pub fn is_synchronous(bytes: &[u8]) -> bool {
             || !name.contains(':')
     };
     ModuleSummary::read(bytes).is_ok_and(|outline| outline.interfaces.iter().all(is_plain))
+        && shape::check(bytes).is_ok()
         && Parser::new(0)
             .parse_all(bytes)
             .all(|payload| payload.is_ok_and(|payload| validator.payload(&payload).is_ok()))

@@ -24,6 +24,7 @@ mod probe;
 mod puller;
 mod reference;
 mod registry;
+mod shape;
 pub mod single_flight;
 mod stripped;
 mod system;

@@ -10,15 +10,19 @@ use wasi_preview1_component_adapter_provider::{
     WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME as PREVIEW_1, WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
     WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
 };
-use wasmparser::{Parser, Payload};
+use wasmparser::{BinaryReader, Parser, Payload};
 use wit_component::ComponentEncoder;
 
 use super::super::error::ImportError;
 use super::{Blob, ImportedComponent, limits, spin_v1};
-use crate::{DebugInfo, Digest, Flavor, ImageConfig, Stripped, Unrunnable, allows_reuse, detect, memory};
+use crate::{
+    DebugInfo, Digest, Flavor, ImageConfig, Stripped, Unrunnable, allows_reuse, detect, memory, shape,
+};
 
 /// The prefix of the custom sections in which a core module describes its imports and exports as a component.
 const TYPE_SECTION: &str = "component-type";
+/// The first byte of such a section in its older format.
+const OLD_TYPE_FORMAT: u8 = 0x03;
 
 /// A module that can run on this node.
 #[derive(Clone, Debug)]
@@ -163,8 +167,24 @@ fn needs_component(bytes: &[u8]) -> bool {
     has_type && has_interfaces
 }
 
+/// The component in a section with a core module's type.
+fn embedded_component(section: &[u8]) -> Option<&[u8]> {
+    let [OLD_TYPE_FORMAT, _encoding, rest @ ..] = section else { return Some(section) };
+    let mut reader = BinaryReader::new(rest, 0);
+    let _world = reader.read_string().ok()?;
+    rest.get(reader.original_position()..)
+}
+
 /// Wraps a core module and the adapter for preview 1 in a component.
 fn componentize(module: &[u8]) -> Result<Vec<u8>, ImportError> {
+    // The encoder validates the components in these sections, which the module's own validation has passed over.
+    for payload in Parser::new(0).parse_all(module).map_while(Result::ok) {
+        if let Payload::CustomSection(section) = payload
+            && section.name().starts_with(TYPE_SECTION)
+        {
+            shape::check(embedded_component(section.data()).unwrap_or_default())?;
+        }
+    }
     let encoded = wit_component::metadata::decode(module).map(|(_, types)| types).and_then(|types| {
         let has_exports =
             types.resolve.worlds.get(types.world).is_some_and(|world| !world.exports.is_empty());
@@ -213,6 +233,17 @@ mod tests {
         assert_eq!(outcome(&typed(cron, "export handle-cron-event: func();")), Ok((Flavor::Reactor, true)));
         let command = typed(&format!("{IMPORT} {START}"), "import beep: func();");
         assert_eq!(outcome(&command), Ok((Flavor::CommandP2, true)));
+    }
+
+    #[test]
+    fn the_component_type_of_a_core_module_is_checked_like_a_component() {
+        for prefix in ["", r"\03\00\01c"] {
+            let section =
+                format!(r#"(@custom "{TYPE_SECTION}" "{prefix}\00asm\0d\00\01\00\0b\03\ff\ff\35")"#);
+            let module = wat::parse_str(format!("(module {IMPORT} {section})")).unwrap();
+            let error = outcome(&module).unwrap_err();
+            assert!(error.contains("cannot hold 884735 items"), "{error}");
+        }
     }
 
     #[test]
