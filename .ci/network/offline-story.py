@@ -4,7 +4,7 @@ cut as soon as each wish has arrived, and flaps. Their clients must see the same
 
     .ci/network/offline-story.py SAMPAN SEED
 
-With an odd seed, each site has two machines. It takes about a quarter of an hour, and needs root, nft and what Linux pods need.
+With an odd seed, each site has two machines. It takes about ten minutes, and needs root, nft and what Linux pods need.
 """
 
 import http.client
