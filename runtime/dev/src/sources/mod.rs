@@ -205,6 +205,8 @@ impl Sources {
         }
         let mut before = self.stamps();
         builds.outputs.record_saved(&self.seen.lock().changes(&before));
+        // If the reading panics, the same files must not count as changed again.
+        self.seen.lock().clone_from(&before);
         let mut repeats = 0;
         loop {
             let count = builds.count;
