@@ -1,7 +1,9 @@
 //! Refuses the modules that would make `wasmparser` end the process, before it reads their types.
 //!
 //! It reserves memory for as many items as a module claims, which can be more than a small machine has. And it reads nested
-//! types by recursion, without a limit.
+//! types by recursion, without a limit. What can be found only by validating is left to [`catch_panic`].
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use wasmparser::{
     BinaryReader, ComponentType, ComponentTypeDeclaration, CoreType, ModuleTypeDeclaration, Parser, Payload,
@@ -12,6 +14,8 @@ use crate::Unrunnable;
 
 /// How deeply the types of components and instances may be nested. Toolchains need three levels.
 const MAX_TYPE_DEPTH: u32 = 100;
+/// How many modules and components a file may have, as for `wasm-tools`. Their cost grows with the square of their number.
+const MAX_PARTS: u32 = 1000;
 
 /// The first bytes of types.
 const COMPONENT_TYPE: u8 = 0x41;
@@ -39,11 +43,31 @@ impl From<wasmparser::Error> for Stop {
 
 /// Checks a module or a component, with those inside it.
 pub(crate) fn check(bytes: &[u8]) -> Result<(), Unrunnable> {
-    let mut payloads = Parser::new(0).parse_all(bytes);
-    match payloads.try_for_each(|payload| check_section(&payload?, bytes)) {
+    match check_parts(bytes) {
         Err(Stop::Refused(why)) => Err(Unrunnable::Invalid(why)),
         Ok(()) | Err(Stop::Malformed) => Ok(()),
     }
+}
+
+/// Runs a validation. The validator panics where 128 types or instances each refer to the one before.
+pub(crate) fn catch_panic<T>(validate: impl FnOnce() -> T) -> Result<T, Unrunnable> {
+    let why = "the validator has failed, as it does for types that are nested too deeply";
+    catch_unwind(AssertUnwindSafe(validate)).map_err(|_| Unrunnable::Invalid(why.to_owned()))
+}
+
+fn check_parts(bytes: &[u8]) -> Result<(), Stop> {
+    let mut parts = 0;
+    for payload in Parser::new(0).parse_all(bytes) {
+        let payload = payload?;
+        if matches!(payload, Payload::Version { .. }) {
+            parts += 1;
+        }
+        if parts > MAX_PARTS {
+            return Err(Stop::Refused(format!("it has more than {MAX_PARTS} modules and components")));
+        }
+        check_section(&payload, bytes)?;
+    }
+    Ok(())
 }
 
 fn check_section(payload: &Payload<'_>, bytes: &[u8]) -> Result<(), Stop> {
@@ -195,6 +219,32 @@ mod tests {
                 assert!(error.contains(expected), "{levels}: {error}");
             }
             assert_eq!(is_synchronous(&with_section(COMPONENT, 7, &nested(levels))), levels == 100);
+        }
+    }
+
+    #[test]
+    fn a_chain_of_instances_that_is_too_long_for_the_validator_is_refused() {
+        for (length, expected) in [(127, "exports neither"), (128, "nested too deeply")] {
+            let mut text = "(component (instance)".to_owned();
+            for index in 0..length - 1 {
+                text.push_str(&format!("(instance (export \"a\" (instance {index})))"));
+            }
+            let bytes = wat::parse_str(text + ")").unwrap();
+            let error = detect(&bytes).unwrap_err().to_string();
+            assert!(error.contains(expected), "{length}: {error}");
+            assert_eq!(is_synchronous(&bytes), length == 127);
+        }
+    }
+
+    #[test]
+    fn modules_and_components_are_counted_up_to_a_limit() {
+        for (parts, expected) in [(1000, "exports neither"), (1001, "more than 1000 modules")] {
+            let nested = (1..parts).fold(COMPONENT.to_vec(), |inner, _| with_section(COMPONENT, 4, &inner));
+            let flat = (1..parts).fold(COMPONENT.to_vec(), |before, _| with_section(&before, 1, MODULE));
+            for bytes in [nested, flat] {
+                let error = detect(&bytes).unwrap_err().to_string();
+                assert!(error.contains(expected), "{parts}: {error}");
+            }
         }
     }
 }
