@@ -58,6 +58,8 @@ pub(crate) struct Guest {
     pub account: InstanceAccount,
     /// Keeps the addresses of its sockets open.
     pub ports: sampan_resources::ports::Owner,
+    /// The socket of WASI 0.2 that it has accepted last, unless it has created one since, which may have the same index.
+    pub last_accepted: Option<u32>,
     /// Whether it has returned from its last call as an HTTP handler.
     pub has_returned: bool,
 }
@@ -91,6 +93,7 @@ impl Guest {
             outgoing,
             account,
             ports: Default::default(),
+            last_accepted: None,
             has_returned: false,
         }
     }

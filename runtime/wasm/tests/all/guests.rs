@@ -258,6 +258,23 @@ async fn the_test_guest_talks_over_tcp_and_udp() {
 }
 
 #[tokio::test]
+async fn a_connection_that_was_reset_in_the_backlog_does_not_abort_the_server() {
+    let node = Node::new();
+    let pod = node.pod("127.42.30.17").await;
+    let id = pod.start(running(&node.guest("testguest.wasm"), "tcp-echo 0.0.0.0:18093 2")).await;
+    node.logs(&id, |line| line.starts_with("listening on ")).await;
+    // The guest serves one connection at a time, so the second one waits.
+    let first = tokio::net::TcpStream::connect("127.42.30.17:18093").await.unwrap();
+    let second = tokio::net::TcpStream::connect("127.42.30.17:18093").await.unwrap();
+    second.set_zero_linger().unwrap();
+    drop((second, first));
+    let code = node.ended(&id).await.code;
+    let log = node.log(&id).await;
+    assert!(log.iter().any(|(_, line)| line == "connection from 0.0.0.0"), "{code}: {log:?}");
+    assert_ne!(code, 134, "{log:?}");
+}
+
+#[tokio::test]
 async fn embedded_images_run_from_the_image_store() {
     let images = tempfile::tempdir().unwrap();
     let engines = sampan_wasm::engine::Engines::new().unwrap();

@@ -1,7 +1,7 @@
 //! WASI 0.2 sockets with the pod's addresses: single functions of the standard implementation are
 //! replaced, also for older 0.2 versions of the interfaces.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::vec;
 
 use futures::FutureExt as _;
@@ -9,7 +9,9 @@ use sampan_resources::ports;
 use tokio::task::JoinHandle;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
-use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, IpAddress, IpSocketAddress, Network};
+use wasmtime_wasi::p2::bindings::sockets::network::{
+    ErrorCode, IpAddress, IpAddressFamily, IpSocketAddress, Network,
+};
 use wasmtime_wasi::p2::bindings::sockets::tcp::HostTcpSocket;
 use wasmtime_wasi::p2::bindings::sockets::udp::{
     HostIncomingDatagramStream, HostOutgoingDatagramStream, HostUdpSocket, IncomingDatagramStream,
@@ -70,6 +72,23 @@ fn addresses<S: 'static>(
             lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end)))))
         },
     )
+}
+
+/// The remote address of a TCP socket.
+///
+/// The kernel no longer tells that of a connection which the client has reset. wasi-libc asks for it within `accept`, and
+/// aborts the program after an error. So such a connection gets the unspecified address, and fails when it is used.
+fn tcp_peer(guest: &mut Guest, this: Resource<TcpSocket>) -> Result<IpSocketAddress, SocketError> {
+    let peer = HostTcpSocket::remote_address(&mut guest.sockets(), borrow(&this));
+    if peer.is_ok() || guest.last_accepted != Some(this.rep()) {
+        return peer;
+    }
+    let family = HostTcpSocket::address_family(&mut guest.sockets(), this).map_err(SocketError::trap)?;
+    let unspecified = match family {
+        IpAddressFamily::Ipv4 => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        IpAddressFamily::Ipv6 => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    };
+    Ok(SocketAddr::new(unspecified, 0).into())
 }
 
 /// The address that a socket gets for the address that its pod may bind.
@@ -143,7 +162,7 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         &mut tcp,
         ("tcp-socket", Transport::Tcp),
         |guest, this| HostTcpSocket::local_address(&mut guest.sockets(), this),
-        |guest, this| HostTcpSocket::remote_address(&mut guest.sockets(), this),
+        tcp_peer,
     )?;
     tcp.func_wrap_async(
         "[method]tcp-socket.start-bind",
