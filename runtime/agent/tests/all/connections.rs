@@ -98,6 +98,30 @@ async fn closing_a_nodes_second_connection_does_not_affect_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn two_connections_from_one_socket_are_not_taken_for_two_machines() {
+    let authority = Authority::new();
+    let [one] = servers(&authority, ["one"]).await;
+    let nodes: Api<Node> = Api::all(one.admin());
+    nodes.create(&PostParams::default(), &from(json!({"metadata": {"name": "n1"}}))).await.unwrap();
+    let (node, addresses) = (node_endpoint(&authority, "n1"), vec![one.address()]);
+    let target = Target { addresses, role: Role::Server, key: Some(one.key), allow_tcp: false };
+    let connections = [node.connect(&target).await.unwrap(), node.connect(&target).await.unwrap()];
+    for connection in connections.clone() {
+        tokio::spawn(async move {
+            while let Ok((_, stream)) = connection.accept().await {
+                tokio::spawn(sampan_apiserver::http1::serve(stream, kubelet("well")));
+            }
+        });
+    }
+    let is_closed = |connection: &sampan_transport::Connection| connection.close_reason().is_some();
+    eventually("the older one is closed", || async { connections.iter().any(is_closed).then_some(()) }).await;
+    // The server would mark the node right after that.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let annotations = nodes.get("n1").await.unwrap().metadata.annotations.unwrap_or_default();
+    assert_eq!(annotations.get("sampan.dev/cloned"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn requests_without_a_connection_fail_and_open_ones_end_with_it() {
     let authority = Authority::new();
     let [mut one] = servers(&authority, ["one"]).await;
