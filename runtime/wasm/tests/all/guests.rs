@@ -257,6 +257,7 @@ async fn the_test_guest_talks_over_tcp_and_udp() {
     assert_eq!(code, 1, "preview 1 has no sockets: {stderr:?}");
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_connection_that_was_reset_in_the_backlog_does_not_abort_the_server() {
     let node = Node::new();
