@@ -42,7 +42,7 @@ impl Sightings {
 
 /// The addresses of two connections, sorted, if a machine responds on each of them.
 pub(crate) async fn two_machines(older: &Connection, newer: &Connection) -> Option<[IpAddr; 2]> {
-    // A node has two connections from one socket if it was interrupted while it opened one for its pods.
+    // Connections from the same address and port come from one socket, and so from one machine.
     if older.remote() == newer.remote() {
         return None;
     }

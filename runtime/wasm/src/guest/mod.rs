@@ -58,7 +58,7 @@ pub(crate) struct Guest {
     pub account: InstanceAccount,
     /// Keeps the addresses of its sockets open.
     pub ports: sampan_resources::ports::Owner,
-    /// The socket of WASI 0.2 that it has accepted last, unless it has created one since, which may have the same index.
+    /// The index of the WASI 0.2 socket that it has accepted last. Creating a socket clears this, because indexes are reused.
     pub last_accepted: Option<u32>,
     /// Whether it has returned from its last call as an HTTP handler.
     pub has_returned: bool,

@@ -76,8 +76,8 @@ fn addresses<S: 'static>(
 
 /// The remote address of a TCP socket.
 ///
-/// The kernel no longer tells that of a connection which the client has reset. wasi-libc asks for it within `accept`, and
-/// aborts the program after an error. So such a connection gets the unspecified address, and fails when it is used.
+/// `getpeername` fails once the client has reset the connection. wasi-libc asks for the address within `accept`, and aborts
+/// the program after an error. So such a connection gets the unspecified address, and fails when it is used.
 fn tcp_peer(guest: &mut Guest, this: Resource<TcpSocket>) -> Result<IpSocketAddress, SocketError> {
     let peer = HostTcpSocket::remote_address(&mut guest.sockets(), borrow(&this));
     if peer.is_ok() || guest.last_accepted != Some(this.rep()) {
