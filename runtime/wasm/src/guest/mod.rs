@@ -58,8 +58,8 @@ pub(crate) struct Guest {
     pub account: InstanceAccount,
     /// Keeps the addresses of its sockets open.
     pub ports: sampan_resources::ports::Owner,
-    /// The index of the WASI 0.2 socket that it has accepted last. Creating a socket clears this, because indexes are reused.
-    pub last_accepted: Option<u32>,
+    /// The TCP ports on which it has listened.
+    pub listening_ports: sockets::ListeningPorts,
     /// Whether it has returned from its last call as an HTTP handler.
     pub has_returned: bool,
 }
@@ -93,7 +93,7 @@ impl Guest {
             outgoing,
             account,
             ports: Default::default(),
-            last_accepted: None,
+            listening_ports: Default::default(),
             has_returned: false,
         }
     }

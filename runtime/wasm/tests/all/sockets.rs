@@ -104,3 +104,20 @@ async fn a_pod_knows_itself_by_name() {
     let (_, exit) = pod.run(told(&image, "none", &["resolve", "no-such-name.invalid"])).await;
     assert_eq!(exit.code, 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_connection_has_the_unspecified_address_in_wasi_0_3() {
+    let node = Node::new();
+    let pod = node.pod("127.42.6.78").await;
+    let id = pod.start(container(&node.image(Flavor::CommandP3, &text::accepts_tcp_p3(18094)))).await;
+    let connecting = async {
+        loop {
+            match tokio::net::TcpStream::connect("127.42.6.78:18094").await {
+                Ok(connection) => return connection.set_zero_linger().unwrap(),
+                Err(_) => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
+            }
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), connecting).await.unwrap();
+    assert_eq!(node.ended(&id).await.code, 0);
+}

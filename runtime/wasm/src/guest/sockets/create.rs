@@ -19,7 +19,6 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         if !reserve_descriptor(&mut store) {
             return Ok((Err(network::ErrorCode::NewSocketLimit),));
         }
-        store.data_mut().last_accepted = None;
         let net = store.data_mut().net().clone();
         let mut sockets = store.data_mut().sockets();
         p2::lower(net.inside(|| tcp_create_socket::Host::create_tcp_socket(&mut sockets, family))?)

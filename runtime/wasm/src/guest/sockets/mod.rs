@@ -3,6 +3,7 @@
 mod create;
 mod p2;
 mod p3;
+mod reset;
 mod traffic;
 
 use std::net::SocketAddr;
@@ -11,6 +12,8 @@ use wasmtime::component::Linker;
 
 use super::Guest;
 use crate::net::Transport;
+
+pub(crate) use reset::ListeningPorts;
 
 /// Replaces the standard functions for sockets and names by the pod's.
 ///

@@ -1,7 +1,7 @@
 //! WASI 0.2 sockets with the pod's addresses: single functions of the standard implementation are
 //! replaced, also for older 0.2 versions of the interfaces.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::vec;
 
 use futures::FutureExt as _;
@@ -9,9 +9,7 @@ use sampan_resources::ports;
 use tokio::task::JoinHandle;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
-use wasmtime_wasi::p2::bindings::sockets::network::{
-    ErrorCode, IpAddress, IpAddressFamily, IpSocketAddress, Network,
-};
+use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, IpAddress, IpSocketAddress, Network};
 use wasmtime_wasi::p2::bindings::sockets::tcp::HostTcpSocket;
 use wasmtime_wasi::p2::bindings::sockets::udp::{
     HostIncomingDatagramStream, HostOutgoingDatagramStream, HostUdpSocket, IncomingDatagramStream,
@@ -74,21 +72,19 @@ fn addresses<S: 'static>(
     )
 }
 
-/// The remote address of a TCP socket.
-///
-/// `getpeername` fails once the client has reset the connection. wasi-libc asks for the address within `accept`, and aborts
-/// the program after an error. So such a connection gets the unspecified address, and fails when it is used.
+/// The remote address of a TCP socket; see [`super::reset`].
 fn tcp_peer(guest: &mut Guest, this: Resource<TcpSocket>) -> Result<IpSocketAddress, SocketError> {
-    let peer = HostTcpSocket::remote_address(&mut guest.sockets(), borrow(&this));
-    if peer.is_ok() || guest.last_accepted != Some(this.rep()) {
-        return peer;
-    }
-    let family = HostTcpSocket::address_family(&mut guest.sockets(), this).map_err(SocketError::trap)?;
-    let unspecified = match family {
-        IpAddressFamily::Ipv4 => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        IpAddressFamily::Ipv6 => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    let mut sockets = guest.sockets();
+    let error = match HostTcpSocket::remote_address(&mut sockets, borrow(&this)) {
+        Ok(peer) => return Ok(peer),
+        Err(error) => error,
     };
-    Ok(SocketAddr::new(unspecified, 0).into())
+    if HostTcpSocket::is_listening(&mut sockets, borrow(&this)).map_err(SocketError::trap)? {
+        return Err(error);
+    }
+    let local = HostTcpSocket::local_address(&mut sockets, this).ok();
+    let substitute = local.and_then(|local| guest.listening_ports.substitute_peer(local.into()));
+    substitute.map(IpSocketAddress::from).ok_or(error)
 }
 
 /// The address that a socket gets for the address that its pod may bind.
@@ -127,6 +123,13 @@ async fn bind_udp(
         if result.is_ok() { Some(HostUdpSocket::local_address(&mut guest.sockets(), this)?) } else { None };
     after_bind(guest, named, target, bound.map(SocketAddr::from), Transport::Udp);
     result
+}
+
+fn finish_listen(guest: &mut Guest, this: Resource<TcpSocket>) -> Result<(), SocketError> {
+    HostTcpSocket::finish_listen(&mut guest.sockets(), borrow(&this))?;
+    let local = HostTcpSocket::local_address(&mut guest.sockets(), this)?;
+    guest.listening_ports.insert(local.into());
+    Ok(())
 }
 
 async fn connect(
@@ -168,6 +171,12 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         "[method]tcp-socket.start-bind",
         |mut store: StoreContextMut<'_, Guest>, (this, network, address): Arguments| {
             Box::new(async move { lower(bind_tcp(store.data_mut(), this, network, address.into()).await) })
+        },
+    )?;
+    tcp.func_wrap(
+        "[method]tcp-socket.finish-listen",
+        |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
+            lower(finish_listen(store.data_mut(), this))
         },
     )?;
     tcp.func_wrap_async(

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use futures::FutureExt as _;
 use sampan_resources::ports;
-use wasmtime::StoreContextMut;
-use wasmtime::component::{Access, Accessor, Linker, LinkerInstance, Resource};
+use wasmtime::component::{Access, Accessor, Linker, LinkerInstance, Resource, StreamReader};
+use wasmtime::{AsContextMut as _, StoreContextMut};
 use wasmtime_wasi::p3::bindings::sockets::ip_name_lookup;
 use wasmtime_wasi::p3::bindings::sockets::types::{
     ErrorCode, HostTcpSocket, HostTcpSocketWithStore, HostUdpSocket, HostUdpSocketWithStore, IpAddress,
@@ -65,6 +65,21 @@ fn addresses<S: 'static>(
             lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end)))))
         },
     )
+}
+
+/// The remote address of a TCP socket; see [`super::reset`].
+fn tcp_peer(guest: &mut Guest, this: Resource<TcpSocket>) -> Result<IpSocketAddress, SocketError> {
+    let mut sockets = guest.sockets();
+    let error = match HostTcpSocket::get_remote_address(&mut sockets, borrow(&this)) {
+        Ok(peer) => return Ok(peer),
+        Err(error) => error,
+    };
+    if HostTcpSocket::get_is_listening(&mut sockets, borrow(&this)).map_err(SocketError::trap)? {
+        return Err(error);
+    }
+    let local = HostTcpSocket::get_local_address(&mut sockets, this).ok();
+    let substitute = local.and_then(|local| guest.listening_ports.substitute_peer(local.into()));
+    substitute.map(IpSocketAddress::from).ok_or(error)
 }
 
 /// The address that a socket gets for the address that its pod may bind.
@@ -131,6 +146,19 @@ fn bind_source(guest: &mut Guest, socket: &Resource<TcpSocket>, source: SocketAd
     HostTcpSocket::get_local_address(&mut guest.sockets(), borrow(socket)).ok().map(SocketAddr::from)
 }
 
+async fn listen(
+    mut store: StoreContextMut<'_, Guest>,
+    this: Resource<TcpSocket>,
+) -> Result<StreamReader<Resource<TcpSocket>>, SocketError> {
+    bind_implicitly(store.data_mut(), borrow(&this));
+    let access = Access::<Guest, WasiSockets>::new(store.as_context_mut(), Guest::sockets);
+    let connections = <WasiSockets as HostTcpSocketWithStore<Guest>>::listen(access, borrow(&this)).await?;
+    let guest = store.data_mut();
+    let local = HostTcpSocket::get_local_address(&mut guest.sockets(), this)?;
+    guest.listening_ports.insert(local.into());
+    Ok(connections)
+}
+
 fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     type Arguments = (Resource<TcpSocket>, IpSocketAddress);
     let mut sockets = linker.instance(&format!("wasi:sockets/types@{P3_VERSION}"))?;
@@ -138,16 +166,12 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         &mut sockets,
         ("tcp-socket", Transport::Tcp),
         |guest, this| HostTcpSocket::get_local_address(&mut guest.sockets(), this),
-        |guest, this| HostTcpSocket::get_remote_address(&mut guest.sockets(), this),
+        tcp_peer,
     )?;
     sockets.func_wrap_async(
         "[method]tcp-socket.listen",
-        |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
-            Box::new(async move {
-                bind_implicitly(store.data_mut(), borrow(&this));
-                let access = Access::<Guest, WasiSockets>::new(store, Guest::sockets);
-                lower(<WasiSockets as HostTcpSocketWithStore<Guest>>::listen(access, this).await)
-            })
+        |store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
+            Box::new(async move { lower(listen(store, this).await) })
         },
     )?;
     sockets.func_wrap_async(

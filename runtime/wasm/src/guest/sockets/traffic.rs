@@ -43,8 +43,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
             let guest = store.data_mut();
             let accepted = HostTcpSocket::accept(&mut guest.sockets(), this);
-            if let Ok((socket, input, output)) = &accepted {
-                guest.last_accepted = Some(socket.rep());
+            if let Ok((_, input, output)) = &accepted {
                 count_streams(guest, input, output)?;
             }
             lower(accepted)

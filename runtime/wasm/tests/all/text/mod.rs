@@ -129,6 +129,15 @@ const TUPLES: &str = r#"
   (type $v4-tuple (tuple u8 u8 u8 u8))
   (type $v6-tuple (tuple u16 u16 u16 u16 u16 u16 u16 u16))"#;
 
+/// The error code of `wasi:sockets` 0.3.
+const P3_ERROR_CODE: &str = r#"
+  (type $codes (variant (case "access-denied") (case "not-supported") (case "invalid-argument")
+    (case "out-of-memory") (case "timeout") (case "invalid-state")
+    (case "address-not-bindable") (case "address-in-use") (case "remote-unreachable")
+    (case "connection-refused") (case "connection-broken") (case "connection-reset")
+    (case "connection-aborted") (case "datagram-too-large") (case "other" (option string))))
+  (export "error-code" (type $code (eq $codes)))"#;
+
 /// The core module of both socket guests. `address` is pushed as port and four octets.
 fn socket_core(operation: &str) -> String {
     format!(
@@ -224,12 +233,7 @@ fn tcp_p2(operation: &str, run: &str) -> String {
 pub(crate) fn binds_tcp_p3([a, b, c, d]: [u8; 4]) -> String {
     let imports = format!(
         r#"(import "wasi:sockets/types@0.3.0" (instance $sockets {TUPLES}
-             (type $codes (variant (case "access-denied") (case "not-supported") (case "invalid-argument")
-               (case "out-of-memory") (case "timeout") (case "invalid-state")
-               (case "address-not-bindable") (case "address-in-use") (case "remote-unreachable")
-               (case "connection-refused") (case "connection-broken") (case "connection-reset")
-               (case "connection-aborted") (case "datagram-too-large") (case "other" (option string))))
-             (export "error-code" (type $code (eq $codes)))
+             {P3_ERROR_CODE}
              {SOCKET_TYPES}
              (export "tcp-socket" (type $socket (sub resource)))
              (export "[static]tcp-socket.create" (func (param "address-family" $family)
@@ -278,6 +282,14 @@ pub(crate) fn binds_tcp_p3([a, b, c, d]: [u8; 4]) -> String {
              (export "bind" (func $bind))
              (export "local" (func $local))))"#,
     )
+}
+
+/// A command of WASI 0.3 that accepts a connection, and asks for its remote address until the port is 0. It exits with the
+/// first byte of that address, with 1 if its listener has a remote address, or with 100 plus an error code.
+pub(crate) fn accepts_tcp_p3(port: u16) -> String {
+    include_str!("accepts_p3.wat")
+        .replace("SOCKET_TYPES", &[TUPLES, P3_ERROR_CODE, SOCKET_TYPES].concat())
+        .replace("PORT", &port.to_string())
 }
 
 /// A handler of WASI 0.2. `handle` is the body of a core function with the locals `$out` (the
