@@ -105,6 +105,13 @@ impl Nodes {
     fn current(&self, node: &str) -> Option<&Entry> {
         self.by_name.get(node)?.last()
     }
+
+    /// The connection that came in next after the one with this `id`, if that one is still registered.
+    fn successor(&self, node: &str, id: u64) -> Option<(u64, Connection)> {
+        let entries = self.by_name.get(node)?;
+        let next = entries.iter().skip_while(|entry| entry.id != id).nth(1)?;
+        Some((next.id, next.connection.clone()))
+    }
 }
 
 struct Entry {
@@ -315,18 +322,23 @@ impl TunnelServer {
 
     /// Closes a connection that a newer one with the same key has replaced, and reports if it is another machine's.
     async fn drain(self, id: u64, older: Connection) {
-        tokio::time::sleep(DRAIN_TIMEOUT).await;
         let node = &older.peer().name;
-        // The node may have closed the newer connection.
-        let successor = || {
-            let nodes = self.shared.nodes.lock();
-            nodes.current(node).filter(|current| current.id != id).map(|current| current.connection.clone())
+        let successor = || self.shared.nodes.lock().successor(node, id);
+        // A connection for pods is registered too, until it says what it is, and the node may close the newer connection.
+        // So both must have stayed registered for the whole time.
+        let addresses = loop {
+            let Some((newer_id, newer)) = successor() else { return };
+            let is_replaced = || successor().is_some_and(|(id, _)| id == newer_id);
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
+            if !is_replaced() {
+                continue;
+            }
+            let addresses = duplicates::two_machines(&older, &newer).await;
+            if is_replaced() {
+                break addresses;
+            }
         };
-        let Some(newer) = successor() else { return };
-        let addresses = duplicates::two_machines(&older, &newer).await;
-        if successor().is_some() {
-            older.close("replaced by a newer connection of the same node");
-        }
+        older.close("replaced by a newer connection of the same node");
         let (Some([one, other]), Some(api)) = (addresses, self.shared.api.get()) else { return };
         tracing::error!(
             node,

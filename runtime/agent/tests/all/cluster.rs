@@ -268,8 +268,15 @@ pub const FAST: Timing = Timing {
 };
 
 pub fn node_endpoint(authority: &Authority, name: &str) -> Endpoint {
+    let [endpoint] = node_endpoints(authority, name);
+    endpoint
+}
+
+/// Endpoints with one key, each on its own socket.
+pub fn node_endpoints<const N: usize>(authority: &Authority, name: &str) -> [Endpoint; N] {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-    endpoint(authority.credentials(Role::Node, name, &key), "127.0.0.1:0".parse().unwrap())
+    let address = "127.0.0.1:0".parse().unwrap();
+    std::array::from_fn(|_| endpoint(authority.credentials(Role::Node, name, &key), address))
 }
 
 pub fn metered_endpoint(authority: &Authority, name: &str) -> Endpoint {

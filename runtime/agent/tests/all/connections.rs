@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams};
 use sampan_agent::{ApiError, ApiOverStreams};
 use sampan_apiserver::{Body, NodeConnector};
-use sampan_transport::{Role, Target};
+use sampan_transport::{Endpoint, Role, Target};
+use sampan_tunnel::streams::{self, StreamRequest};
 use serde_json::json;
 
 use crate::cluster::*;
@@ -98,27 +99,46 @@ async fn closing_a_nodes_second_connection_does_not_affect_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_connections_from_one_socket_are_not_taken_for_two_machines() {
+async fn a_nodes_own_connections_are_not_taken_for_two_machines() {
     let authority = Authority::new();
     let [one] = servers(&authority, ["one"]).await;
     let nodes: Api<Node> = Api::all(one.admin());
-    nodes.create(&PostParams::default(), &from(json!({"metadata": {"name": "n1"}}))).await.unwrap();
-    let (node, addresses) = (node_endpoint(&authority, "n1"), vec![one.address()]);
+    for name in ["n1", "n2"] {
+        nodes.create(&PostParams::default(), &from(json!({"metadata": {"name": name}}))).await.unwrap();
+    }
+    let addresses = vec![one.address()];
     let target = Target { addresses, role: Role::Server, key: Some(one.key), allow_tcp: false };
-    let connections = [node.connect(&target).await.unwrap(), node.connect(&target).await.unwrap()];
-    for connection in connections.clone() {
+    let connect = async |node: &Endpoint| {
+        let connection = node.connect(&target).await.unwrap();
+        // A response shows that the server has registered the connection.
+        streams::ask(&connection, &StreamRequest::Known).await.unwrap();
+        let accepting = connection.clone();
         tokio::spawn(async move {
-            while let Ok((_, stream)) = connection.accept().await {
+            while let Ok((_, stream)) = accepting.accept().await {
                 tokio::spawn(sampan_apiserver::http1::serve(stream, kubelet("well")));
             }
         });
+        connection
+    };
+
+    // Node n1 opens two connections for pods at once. Each has a socket of its own, as with TCP.
+    let sockets: [Endpoint; 3] = node_endpoints(&authority, "n1");
+    let kept = [connect(&sockets[0]).await, connect(&sockets[1]).await, connect(&sockets[2]).await];
+    for line in &kept[1..] {
+        streams::ask(line, &StreamRequest::Line).await.unwrap();
     }
-    let is_closed = |connection: &sampan_transport::Connection| connection.close_reason().is_some();
-    eventually("the older one is closed", || async { connections.iter().any(is_closed).then_some(()) }).await;
-    // The server would mark the node right after that.
+    // Node n2 opens two main connections from one socket.
+    let endpoint = node_endpoint(&authority, "n2");
+    let (older, _newer) = (connect(&endpoint).await, connect(&endpoint).await);
+    eventually("the older one is closed", || async { older.close_reason() }).await;
+
+    // The server would mark a node right after that.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let annotations = nodes.get("n1").await.unwrap().metadata.annotations.unwrap_or_default();
-    assert_eq!(annotations.get("sampan.dev/cloned"), None);
+    assert_eq!(kept.map(|connection| connection.close_reason()), [None, None, None]);
+    for name in ["n1", "n2"] {
+        let annotations = nodes.get(name).await.unwrap().metadata.annotations.unwrap_or_default();
+        assert_eq!(annotations.get("sampan.dev/cloned"), None, "{name}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
