@@ -2,11 +2,12 @@
 (import "wasi:sockets/types@0.3.0" (instance $sockets
   SOCKET_TYPES
   (export "tcp-socket" (type $socket (sub resource)))
+  (type $accepted (stream (own $socket)))
   (export "[static]tcp-socket.create" (func (param "address-family" $family) (result (result (own $socket) (error $code)))))
   (export "[method]tcp-socket.bind" (func (param "self" (borrow $socket)) (param "local-address" $address)
     (result (result (error $code)))))
   (export "[method]tcp-socket.listen" (func (param "self" (borrow $socket))
-    (result (result (stream (own $socket)) (error $code)))))
+    (result (result $accepted (error $code)))))
   (export "[method]tcp-socket.get-remote-address" (func (param "self" (borrow $socket))
     (result (result $address (error $code)))))))
 (import "wasi:cli/exit@0.2.12" (instance $exit (export "exit-with-code" (func (param "status-code" u8)))))
