@@ -18,7 +18,7 @@ use wasmtime_wasi::p2::bindings::sockets::udp::{
 use wasmtime_wasi::p2::{DynPollable, Pollable, SocketError, TcpSocket, UdpSocket, subscribe};
 use wasmtime_wasi::sockets::WasiSocketsView as _;
 
-use super::after_bind;
+use super::{after_bind, reset};
 use crate::guest::{Guest, P2_VERSION, borrow};
 use crate::net::{ResolveError, Transport};
 
@@ -52,7 +52,7 @@ fn addresses<S: 'static>(
         &format!("[method]{kind}.local-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let peer = remote(guest, borrow(&this)).ok();
+            let peer = remote(guest, borrow(&this)).ok().filter(|peer| !reset::is_substitute((*peer).into()));
             let bound = local(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
             lower(
@@ -72,7 +72,7 @@ fn addresses<S: 'static>(
     )
 }
 
-/// The remote address of a TCP socket; see [`super::reset`].
+/// The remote address of a TCP socket; see [`reset`].
 fn tcp_peer(guest: &mut Guest, this: Resource<TcpSocket>) -> Result<IpSocketAddress, SocketError> {
     let mut sockets = guest.sockets();
     let error = match HostTcpSocket::remote_address(&mut sockets, borrow(&this)) {

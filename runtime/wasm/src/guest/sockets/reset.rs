@@ -17,7 +17,7 @@ impl ListeningPorts {
         self.0.insert(local.port());
     }
 
-    /// The substitute for the remote address of a socket that has none and does not listen, if the socket was accepted.
+    /// The substitute for the remote address of a socket that has none and does not listen, if it has one of these ports.
     pub(super) fn substitute_peer(&self, local: SocketAddr) -> Option<SocketAddr> {
         let unspecified = match local {
             SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
@@ -25,4 +25,9 @@ impl ListeningPorts {
         };
         self.0.contains(&local.port()).then_some(SocketAddr::new(unspecified, 0))
     }
+}
+
+/// Whether a remote address is a substitute. No real peer has the port 0.
+pub(super) fn is_substitute(peer: SocketAddr) -> bool {
+    peer.port() == 0
 }
