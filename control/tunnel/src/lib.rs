@@ -107,17 +107,19 @@ impl Nodes {
     }
 
     /// The connection that came in next after the one with this `id`, if that one is still registered.
-    fn successor(&self, node: &str, id: u64) -> Option<(u64, Connection)> {
+    fn successor(&self, node: &str, id: u64) -> Option<&Entry> {
         let entries = self.by_name.get(node)?;
-        let next = entries.iter().skip_while(|entry| entry.id != id).nth(1)?;
-        Some((next.id, next.connection.clone()))
+        entries.iter().skip_while(|entry| entry.id != id).nth(1)
     }
 }
 
+#[derive(Clone)]
 struct Entry {
     id: u64,
     connection: Connection,
     since: Timestamp,
+    /// When it replaces the connection before it.
+    replaces_at: Instant,
 }
 
 /// How a node is reached from here.
@@ -305,7 +307,8 @@ impl TunnelServer {
         let mut nodes = self.shared.nodes.lock();
         nodes.next_id += 1;
         let id = nodes.next_id;
-        let entry = Entry { id, connection: connection.clone(), since: Timestamp::now() };
+        let replaces_at = Instant::now() + DRAIN_TIMEOUT;
+        let entry = Entry { id, connection: connection.clone(), since: Timestamp::now(), replaces_at };
         let entries = nodes.by_name.entry(peer.name.clone()).or_default();
         let older = entries.last().map(|old| (old.id, old.connection.clone()));
         entries.push(entry);
@@ -323,17 +326,17 @@ impl TunnelServer {
     /// Closes a connection that a newer one with the same key has replaced, and reports if it is another machine's.
     async fn drain(self, id: u64, older: Connection) {
         let node = &older.peer().name;
-        let successor = || self.shared.nodes.lock().successor(node, id);
+        let successor = || self.shared.nodes.lock().successor(node, id).cloned();
         // A connection for pods is registered too, until it says what it is, and the node may close the newer connection.
         // So both must have stayed registered for the whole time.
         let addresses = loop {
-            let Some((newer_id, newer)) = successor() else { return };
-            let is_replaced = || successor().is_some_and(|(id, _)| id == newer_id);
-            tokio::time::sleep(DRAIN_TIMEOUT).await;
+            let Some(newer) = successor() else { return };
+            let is_replaced = || successor().is_some_and(|next| next.id == newer.id);
+            tokio::time::sleep_until(newer.replaces_at.into()).await;
             if !is_replaced() {
                 continue;
             }
-            let addresses = duplicates::two_machines(&older, &newer).await;
+            let addresses = duplicates::two_machines(&older, &newer.connection).await;
             if is_replaced() {
                 break addresses;
             }

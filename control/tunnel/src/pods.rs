@@ -121,8 +121,13 @@ impl TunnelServer {
                 outcome => return outcome,
             }
         }
-        streams::ask(&self.responsive(node).ok_or_else(not_here)?, &StreamRequest::MakeLine).await?;
-        streams::ask(&self.line(node).ok_or_else(not_here)?, ask).await
+        let main = self.responsive(node).ok_or_else(not_here)?;
+        let made = streams::ask(&main, &StreamRequest::MakeLine).await.map(drop);
+        // `main` may have been a connection for pods that had not said so yet. It refuses the request, but exists now.
+        match self.line(node) {
+            Some(line) => streams::ask(&line, ask).await,
+            None => Err(made.err().unwrap_or_else(not_here)),
+        }
     }
 
     /// Sends the request to another server; returns `None` if the node is not connected to that server.

@@ -99,11 +99,11 @@ async fn closing_a_nodes_second_connection_does_not_affect_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_nodes_own_connections_are_not_taken_for_two_machines() {
+async fn only_main_connections_from_two_sockets_are_taken_for_two_machines() {
     let authority = Authority::new();
     let [one] = servers(&authority, ["one"]).await;
     let nodes: Api<Node> = Api::all(one.admin());
-    for name in ["n1", "n2"] {
+    for name in ["n1", "n2", "n3"] {
         nodes.create(&PostParams::default(), &from(json!({"metadata": {"name": name}}))).await.unwrap();
     }
     let addresses = vec![one.address()];
@@ -130,15 +130,23 @@ async fn a_nodes_own_connections_are_not_taken_for_two_machines() {
     // Node n2 opens two main connections from one socket.
     let endpoint = node_endpoint(&authority, "n2");
     let (older, _newer) = (connect(&endpoint).await, connect(&endpoint).await);
-    eventually("the older one is closed", || async { older.close_reason() }).await;
+    // A clone of n3 connects while the original opens a connection for pods.
+    let [original, clone] = node_endpoints(&authority, "n3");
+    let (replaced, line, _clones) =
+        (connect(&original).await, connect(&original).await, connect(&clone).await);
+    streams::ask(&line, &StreamRequest::Line).await.unwrap();
 
-    // The server would mark a node right after that.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(kept.map(|connection| connection.close_reason()), [None, None, None]);
-    for name in ["n1", "n2"] {
-        let annotations = nodes.get(name).await.unwrap().metadata.annotations.unwrap_or_default();
-        assert_eq!(annotations.get("sampan.dev/cloned"), None, "{name}");
+    let mark = async |name| {
+        let mut annotations = nodes.get(name).await.unwrap().metadata.annotations?;
+        annotations.remove("sampan.dev/cloned")
+    };
+    for connection in [older, replaced] {
+        eventually("the older one is closed", || async { connection.close_reason() }).await;
     }
+    assert_eq!(eventually("the last node is marked", || mark("n3")).await, "127.0.0.1,127.0.0.1");
+    assert_eq!([mark("n1").await, mark("n2").await], [None, None]);
+    assert_eq!(line.close_reason(), None);
+    assert_eq!(kept.map(|connection| connection.close_reason()), [None, None, None]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
