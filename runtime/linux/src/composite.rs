@@ -24,6 +24,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::LinuxRuntime;
 use crate::convert::raw;
+use crate::unseen::UnseenSandboxes;
 
 /// The combined runtime. One per node.
 pub struct CompositeRuntime {
@@ -31,6 +32,7 @@ pub struct CompositeRuntime {
     wasm_images: Arc<dyn ImageService>,
     linux: LinuxRuntime,
     pods: Mutex<HashMap<SandboxId, Pod>>,
+    unseen: UnseenSandboxes,
 }
 
 /// A pod's sandboxes.
@@ -88,7 +90,7 @@ impl CompositeRuntime {
         wasm_images: Arc<dyn ImageService>,
         linux: LinuxRuntime,
     ) -> Self {
-        Self { wasm, wasm_images, linux, pods: Mutex::default() }
+        Self { wasm, wasm_images, linux, pods: Mutex::default(), unseen: UnseenSandboxes::default() }
     }
 
     fn of(&self, id: &str) -> &dyn ContainerRuntime {
@@ -156,6 +158,7 @@ impl CompositeRuntime {
             );
             return Err(RuntimeError::Invalid { why });
         }
+        self.unseen.stop(&self.linux).await?;
         let applied = config.linux.cgroup.as_ref().map(|cgroup| cgroup.resources);
         let made = self.linux.run_sandbox(config).await.map_err(|error| match error {
             RuntimeError::Invalid { why } => {
@@ -260,7 +263,9 @@ impl ContainerRuntime for CompositeRuntime {
 
     async fn list_sandboxes(&self) -> Result<Vec<SandboxStatus>, RuntimeError> {
         let wasm = self.wasm.list_sandboxes().await?;
-        let mut all = joined(wasm, self.linux.list_sandboxes().await);
+        let linux = self.linux.list_sandboxes().await;
+        self.unseen.listed(&self.linux, linux.is_ok()).await;
+        let mut all = joined(wasm, linux);
         all.retain(|sandbox| self.known_id(&sandbox.id) == sandbox.id);
         Ok(all)
     }

@@ -32,6 +32,7 @@ mod signals;
 mod sub_paths;
 mod system;
 pub mod testing;
+mod unseen;
 mod users;
 
 pub use cgroups::remove_class_cgroups;

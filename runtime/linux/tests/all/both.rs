@@ -151,3 +151,38 @@ async fn an_image_for_both_runs_in_webassembly() {
     assert_eq!(linux.status("wasm/app").await.unwrap().unwrap().handler, "");
     assert_eq!(images.of_handler("wasmtime").unwrap().status("redis").await.unwrap(), None);
 }
+
+#[tokio::test]
+async fn sandboxes_that_the_kubelet_has_not_seen_are_stopped_when_the_runtime_responds() {
+    for creates_a_pod in [false, true] {
+        let mut node = Node::new().await;
+        let pod = node.sandbox(false).await;
+        node.start(&pod, "linux").await.unwrap();
+        let (socket, hidden) = (node.folder.path().join("s"), node.folder.path().join("hidden"));
+        std::fs::rename(&socket, &hidden).unwrap();
+        let runtime = LinuxRuntime::new(Client::new(&socket), pods::config(node.folder.path())).unwrap();
+        node.both = CompositeRuntime::new(FakeRuntime::new(), Arc::new(Images("wasm")), runtime);
+        assert!(node.both.list_sandboxes().await.unwrap().is_empty());
+        std::fs::rename(&hidden, &socket).unwrap();
+
+        if creates_a_pod {
+            let mut config = pods::sandbox(node.folder.path(), "another");
+            config.pod.uid = "another".into();
+            let another = node.both.run_sandbox(config).await.unwrap();
+            node.start(&another, "linux").await.unwrap();
+        }
+        // The task that stops the sandboxes tries again within this time.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let expected: &[&str] = if creates_a_pod { &["another"] } else { &[] };
+        let running = async || {
+            let sandboxes = node.linux.fake.list_sandboxes().await.unwrap();
+            sandboxes.into_iter().filter(|one| one.ready).map(|one| one.pod.uid).collect::<Vec<_>>()
+        };
+        let settled = async {
+            while running().await != expected {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), settled).await.unwrap();
+    }
+}

@@ -1,0 +1,73 @@
+//! Stops the sandboxes of an earlier run that the kubelet has not seen.
+//!
+//! The kubelet lists sandboxes once, when it starts. If the Linux runtime does not respond then, it takes their pods for
+//! ended, and their addresses for free. The sandboxes must not run on: another pod could not use such an address.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sampan_cri::{ContainerRuntime as _, RuntimeError};
+use sampan_util::error::chain;
+use tokio::sync::Mutex;
+
+use crate::LinuxRuntime;
+
+/// The pause before a runtime that does not respond is asked again.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    /// The sandboxes have not been listed yet.
+    #[default]
+    Unlisted,
+    /// The first list has failed, and the runtime may have sandboxes.
+    Pending,
+    /// The kubelet knows all sandboxes that run.
+    Settled,
+}
+
+/// Whether there may be such sandboxes. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct UnseenSandboxes(Arc<Mutex<State>>);
+
+impl UnseenSandboxes {
+    /// Records the outcome of a list. If the first one has failed, the sandboxes are stopped once the runtime responds.
+    pub(crate) async fn listed(&self, linux: &LinuxRuntime, has_succeeded: bool) {
+        let mut state = self.0.lock().await;
+        if *state != State::Unlisted {
+            return;
+        }
+        if has_succeeded {
+            *state = State::Settled;
+            return;
+        }
+        *state = State::Pending;
+        let (unseen, linux) = (self.clone(), linux.clone());
+        sampan_util::spawn(async move {
+            while unseen.stop(&linux).await.is_err() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        });
+    }
+
+    /// Stops them, if there may be any. It must succeed before a sandbox is created, which would be taken for one of them.
+    pub(crate) async fn stop(&self, linux: &LinuxRuntime) -> Result<(), RuntimeError> {
+        let mut state = self.0.lock().await;
+        if *state == State::Pending {
+            for sandbox in linux.list_sandboxes().await? {
+                match linux.stop_sandbox(&sandbox.id).await {
+                    Ok(()) => {}
+                    Err(error @ RuntimeError::Io { .. }) => return Err(error),
+                    // One sandbox that cannot be stopped must not keep all pods from starting.
+                    Err(error) => tracing::warn!(
+                        sandbox = sandbox.id.0,
+                        error = chain(&error),
+                        "failed to stop a pod sandbox of an earlier run"
+                    ),
+                }
+            }
+        }
+        *state = State::Settled;
+        Ok(())
+    }
+}
