@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sampan_cri::{ContainerRuntime as _, RuntimeError};
+use sampan_cri::{ContainerRuntime as _, RuntimeError, SandboxId};
 use sampan_util::error::chain;
 use tokio::sync::Mutex;
 
@@ -14,6 +14,8 @@ use crate::LinuxRuntime;
 
 /// The pause before a runtime that does not respond is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a sandbox could not be stopped.
+const STOP_PAUSE: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum State {
@@ -55,19 +57,28 @@ impl UnseenSandboxes {
         let mut state = self.0.lock().await;
         if *state == State::Pending {
             for sandbox in linux.list_sandboxes().await? {
-                match linux.stop_sandbox(&sandbox.id).await {
-                    Ok(()) => {}
-                    Err(error @ RuntimeError::Io { .. }) => return Err(error),
-                    // One sandbox that cannot be stopped must not keep all pods from starting.
-                    Err(error) => tracing::warn!(
+                if let Err(error) = linux.stop_sandbox(&sandbox.id).await {
+                    let error = chain(&error);
+                    tracing::warn!(
                         sandbox = sandbox.id.0,
-                        error = chain(&error),
-                        "failed to stop a pod sandbox of an earlier run"
-                    ),
+                        error,
+                        "failed to stop a pod sandbox of an earlier run; retrying"
+                    );
+                    // One sandbox that cannot be stopped must not keep all pods from starting.
+                    sampan_util::spawn(retry_stop(linux.clone(), sandbox.id));
                 }
             }
         }
         *state = State::Settled;
         Ok(())
+    }
+}
+
+async fn retry_stop(linux: LinuxRuntime, id: SandboxId) {
+    loop {
+        tokio::time::sleep(STOP_PAUSE).await;
+        if linux.stop_sandbox(&id).await.is_ok() {
+            return;
+        }
     }
 }

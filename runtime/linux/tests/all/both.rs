@@ -163,6 +163,8 @@ async fn sandboxes_that_the_kubelet_has_not_seen_are_stopped_when_the_runtime_re
         let runtime = LinuxRuntime::new(Client::new(&socket), pods::config(node.folder.path())).unwrap();
         node.both = CompositeRuntime::new(FakeRuntime::new(), Arc::new(Images("wasm")), runtime);
         assert!(node.both.list_sandboxes().await.unwrap().is_empty());
+        // The first attempt to stop them fails too.
+        tokio::time::sleep(Duration::from_millis(200)).await;
         std::fs::rename(&hidden, &socket).unwrap();
 
         if creates_a_pod {
