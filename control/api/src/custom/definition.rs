@@ -160,8 +160,7 @@ fn custom(
         footprint: Footprint::of_json(document.as_bytes()),
         message: OnceLock::new(),
     });
-    announce(&custom);
-    Some(custom)
+    Some(announce(custom))
 }
 
 fn list<'a>(version: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {

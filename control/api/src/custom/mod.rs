@@ -109,11 +109,17 @@ pub(crate) fn find(name: &str) -> Option<Arc<Custom>> {
     SERVED.read().unwrap_or_else(PoisonError::into_inner).get(name)?.upgrade()
 }
 
-/// Makes a custom resource known to [`find`], and drops those that were deleted.
-fn announce(custom: &Arc<Custom>) {
+/// Makes a custom resource known to [`find`], and drops those that were deleted. Returns the one that is served.
+fn announce(custom: Arc<Custom>) -> Arc<Custom> {
     let mut served = SERVED.write().unwrap_or_else(PoisonError::into_inner);
     served.retain(|_, custom| custom.strong_count() > 0);
-    served.insert(custom.name, Arc::downgrade(custom));
+    // Another thread may have read the same definition meanwhile. If ours replaced that entry, the resource would be
+    // unknown as soon as ours is dropped, although the other is still served.
+    if let Some(known) = served.get(custom.name).and_then(Weak::upgrade) {
+        return known;
+    }
+    served.insert(custom.name, Arc::downgrade(&custom));
+    custom
 }
 
 impl fmt::Debug for Custom {

@@ -45,6 +45,28 @@ fn a_definition_becomes_a_row_for_each_version_that_is_served() {
 }
 
 #[test]
+fn a_definition_that_two_threads_read_at_once_is_known_until_both_drop_it() {
+    let mut shared = definition();
+    shared["spec"]["group"] = "threads.example.com".into();
+    // Reading a large schema takes long enough for the threads to overlap, also on one core.
+    let fields = (0..2000).map(|number| (format!("field{number}"), json!({"type": "string"})));
+    shared["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = Value::Object(fields.collect());
+    for round in 0..10 {
+        let start = std::sync::Barrier::new(2);
+        let read = || {
+            start.wait();
+            Definition::read(&shared).unwrap()
+        };
+        let mut both = std::thread::scope(|scope| {
+            let other = scope.spawn(read);
+            vec![read(), other.join().unwrap()]
+        });
+        both.remove(round % 2);
+        assert!(find(&both[0].stored.schema).is_some(), "round {round}");
+    }
+}
+
+#[test]
 fn the_schema_table_knows_a_custom_resource_while_it_is_served() {
     let mut only = definition();
     only["spec"]["group"] = "table.example.com".into();
