@@ -339,6 +339,8 @@ pub enum ContainerEvent {
         /// The event's message.
         message: String,
     },
+    /// The runtime responds again; a start that has failed meanwhile may succeed now.
+    Recovered,
     /// Some events were lost: list again.
     Lagged,
 }

@@ -375,6 +375,7 @@ async fn watch_runtime_events(manager: Arc<Manager>, mut events: EventStream, sh
             Some(ContainerEvent::NodeWarning { reason, message }) => {
                 manager.context().record_node_event(sampan_client::EventType::Warning, reason, message);
             }
+            Some(ContainerEvent::Recovered) => manager.runtime_recovered(),
             Some(ContainerEvent::Lagged) => match runtime.list_containers(None).await {
                 Ok(all) => {
                     for status in all {

@@ -248,6 +248,15 @@ impl Manager {
         }
     }
 
+    /// The runtime responds again.
+    pub fn runtime_recovered(self: &Arc<Self>) {
+        for uid in self.slots.uids() {
+            if let Some(slot) = self.slots.get(&uid) {
+                self.handle_event(&slot, Event::RuntimeRecovered);
+            }
+        }
+    }
+
     /// Records the runtime's warning about a container as an event.
     pub fn warn(&self, uid: &str, container: &str, reason: &str, message: String) {
         if let Some(slot) = self.slots.get(uid) {

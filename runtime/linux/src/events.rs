@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use sampan_cri::ContainerEvent;
+use sampan_cri::{ContainerEvent, RuntimeError};
 use tonic::Status;
 
 use crate::calls::Inner;
@@ -37,17 +37,22 @@ type Signals = BoxStream<'static, Result<(), Status>>;
 /// Follows the runtime until its last user is dropped.
 pub(crate) async fn watch(inner: Weak<Inner>) {
     let mut seen = States::new();
+    let mut is_responding = true;
     while let Some(client) = inner.upgrade().map(|runtime| runtime.client.clone()) {
         // A runtime answers a subscription only with its first event, so the lists do not wait for that.
         let mut signals = futures::stream::once(subscribe(client)).try_flatten().ready_chunks(BATCH).boxed();
         let mut delays = [].iter();
         loop {
             let Some(runtime) = inner.upgrade() else { return };
-            relist(&runtime, &mut seen).await;
+            let has_responded = relist(&runtime, &mut seen).await.is_ok();
+            if has_responded && !is_responding {
+                runtime.send_event(ContainerEvent::Recovered);
+            }
+            is_responding = has_responded;
             drop(runtime);
-            match tokio::time::timeout(*delays.next().unwrap_or(&LIST_INTERVAL_WITH_EVENTS), signals.next())
-                .await
-            {
+            // A containerd that is starting accepts the subscription before it lists containers.
+            let interval = if is_responding { LIST_INTERVAL_WITH_EVENTS } else { LIST_INTERVAL_WITHOUT_EVENTS };
+            match tokio::time::timeout(*delays.next().unwrap_or(&interval), signals.next()).await {
                 Ok(Some(batch)) if batch.iter().all(Result::is_ok) => {
                     tokio::time::sleep(DEBOUNCE).await;
                     delays = RELIST_DELAYS.iter();
@@ -74,8 +79,8 @@ async fn subscribe(client: Client) -> Result<Signals, Status> {
 }
 
 /// Lists containers, sends events for changes, and rotates logs.
-async fn relist(runtime: &Inner, seen: &mut States) {
-    let Ok(listed) = runtime.containers("").await else { return };
+async fn relist(runtime: &Inner, seen: &mut States) -> Result<(), RuntimeError> {
+    let listed = runtime.containers("").await?;
     let running = || listed.iter().filter(|container| is_running(container));
     for container in running() {
         logs::rotate(runtime, container).await;
@@ -99,6 +104,7 @@ async fn relist(runtime: &Inner, seen: &mut States) {
             Change::Ended => ContainerEvent::Exited { pod, container },
         });
     }
+    Ok(())
 }
 
 fn is_running(container: &cri::Container) -> bool {

@@ -82,6 +82,10 @@ fn store(error: &RuntimeError) -> ImageError {
 /// Classifies a failed pull: none of the image's registries responds, or one has refused. The CRI has no code
 /// for that, so the texts of Go's network errors and of registries decide.
 fn pull_error(name: &str, error: &RuntimeError) -> ImageError {
+    // The runtime itself does not respond, which says nothing about the image or its registry.
+    if matches!(error, RuntimeError::Io { .. }) {
+        return store(error);
+    }
     let (name, why) = (name.to_owned(), sampan_util::error::chain(error));
     let silent = ["dial tcp", "no such host", "i/o timeout", "connection refused", "TLS handshake timeout"];
     if silent.iter().chain(&["429 Too Many Requests", "toomanyrequests"]).any(|sign| why.contains(sign)) {

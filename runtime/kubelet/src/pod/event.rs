@@ -56,6 +56,8 @@ pub enum Event {
     Verdict(Verdict),
     /// A config map or secret that the pod's volumes or containers refer to has changed.
     ReferencesChanged,
+    /// The container runtime responds again.
+    RuntimeRecovered,
     /// The volumes are set up or updated.
     VolumesMounted {
         /// When the first token in them expires and they must be updated.
@@ -137,6 +139,7 @@ impl PodState {
                 }
             }
             Event::ReferencesChanged => self.references_changed(now),
+            Event::RuntimeRecovered => self.runtime_recovered(now),
             Event::VolumesMounted { resync_at } => {
                 self.volumes.stage = VolumeStage::Mounted;
                 self.volumes.delay = Duration::ZERO;
@@ -191,6 +194,18 @@ impl PodState {
             if let Some(failure) = &mut history.failure
                 && failure.kind == FailureKind::Config
             {
+                failure.retry_at = now;
+            }
+        }
+    }
+
+    /// Without its runtime, a node finds none of its Linux images and fails to pull them. The back-off of those pulls
+    /// would keep the pods down for up to five more minutes.
+    fn runtime_recovered(&mut self, now: Timestamp) {
+        for history in self.containers.values_mut() {
+            // This also shortens the pause after a start that is under way, and still fails.
+            history.pull = Default::default();
+            if let Some(failure) = &mut history.failure {
                 failure.retry_at = now;
             }
         }

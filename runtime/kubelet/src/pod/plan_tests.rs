@@ -282,6 +282,23 @@ fn image_pulls_that_fail_are_retried_with_growing_pauses() {
 }
 
 #[test]
+fn the_back_off_of_pulls_ends_when_the_runtime_responds_again() {
+    let mut pod = Driven::simple("Always");
+    for now in [10, 30] {
+        pod.failed("a", FailureKind::Pull);
+        pod.now = now;
+        assert_eq!(pod.plan(), ["start a #0"]);
+    }
+    pod.failed("a", FailureKind::Pull);
+    assert_eq!(pod.event(Event::RuntimeRecovered), ["start a #0"]);
+
+    pod.failed("a", FailureKind::Pull);
+    pod.now = 31;
+    pod.plan();
+    assert_eq!(pod.wake(), Some(40), "the pauses begin anew");
+}
+
+#[test]
 fn a_missing_reference_is_looked_for_again_when_something_changes() {
     let mut pod = Driven::simple("Always");
     pod.failed("a", FailureKind::Config);

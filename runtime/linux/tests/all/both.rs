@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::StreamExt as _;
 use sampan_cri::testing::FakeRuntime;
 use sampan_cri::{
-    ContainerId, ContainerRuntime, ImageError, ImageInfo, ImageService, Progress, PullCredentials,
+    ContainerEvent, ContainerId, ContainerRuntime, ImageError, ImageInfo, ImageService, Progress, PullCredentials,
     RuntimeError, SandboxId,
 };
-use sampan_linux::{Client, CompositeImages, CompositeRuntime, LinuxRuntime};
+use sampan_linux::{Client, CompositeImages, CompositeRuntime, LinuxImages, LinuxRuntime};
 use tempfile::TempDir;
 
 use crate::mock::Mock;
@@ -168,6 +169,8 @@ async fn sandboxes_that_the_kubelet_has_not_seen_are_stopped_when_the_runtime_re
         std::fs::rename(&hidden, &socket).unwrap();
 
         if creates_a_pod {
+            // A sandbox that cannot be stopped at once does not hold up the new pod.
+            node.linux.fail_next_stop();
             let mut config = pods::sandbox(node.folder.path(), "another");
             config.pod.uid = "another".into();
             let another = node.both.run_sandbox(config).await.unwrap();
@@ -185,6 +188,28 @@ async fn sandboxes_that_the_kubelet_has_not_seen_are_stopped_when_the_runtime_re
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), settled).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(60), settled).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_runtime_that_responds_again_is_reported() {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = folder.path().join("s");
+    let linux = LinuxRuntime::new(Client::new(&socket), pods::config(folder.path())).unwrap();
+    let mut events = CompositeRuntime::new(FakeRuntime::new(), Arc::new(Images("wasm")), linux.clone()).events();
+    assert!(tokio::time::timeout(Duration::from_millis(1500), events.next()).await.is_err());
+
+    let _mock = Mock::serve(&socket).await;
+    let event = tokio::time::timeout(Duration::from_secs(30), events.next()).await.unwrap();
+    assert!(matches!(event, Some(ContainerEvent::Recovered)), "{event:?}");
+    assert!(tokio::time::timeout(Duration::from_millis(1500), events.next()).await.is_err());
+}
+
+#[tokio::test]
+async fn a_pull_without_a_runtime_is_no_refusal_of_the_registry() {
+    let folder = tempfile::tempdir().unwrap();
+    let images = LinuxImages::new(Client::new(&folder.path().join("none")));
+    let error = images.pull("redis", &[]).await.unwrap_err();
+    assert!(matches!(&error, ImageError::Store(why) if why.contains("does not respond")), "{error:?}");
 }

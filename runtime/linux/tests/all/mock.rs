@@ -46,6 +46,8 @@ struct MockState {
     start_time: Duration,
     /// Whether a slow start is in progress.
     is_starting: bool,
+    /// Whether the next stop of a sandbox fails.
+    fails_next_stop: bool,
 }
 
 impl Mock {
@@ -68,6 +70,11 @@ impl Mock {
     /// The request with which a container was created.
     pub(crate) fn request_of(&self, id: &ContainerId) -> ContainerConfig {
         self.known.lock().containers[id.0.trim_start_matches("mock://")].1.clone()
+    }
+
+    /// Makes the next stop of a sandbox fail.
+    pub(crate) fn fail_next_stop(&self) {
+        self.known.lock().fails_next_stop = true;
     }
 
     /// Loses track of a container, which keeps running.
@@ -202,6 +209,9 @@ impl RuntimeService for Mock {
         request: Request<StopPodSandboxRequest>,
     ) -> Answer<StopPodSandboxResponse> {
         let id = SandboxId(request.into_inner().pod_sandbox_id);
+        if std::mem::take(&mut self.known.lock().fails_next_stop) {
+            return Err(Status::unknown("failed to destroy the network"));
+        }
         self.fake.stop_sandbox(&id).await.map_err(refuse)?;
         answer(StopPodSandboxResponse {})
     }
