@@ -127,8 +127,7 @@ fn custom(
     let name = version.get("name")?.as_str()?;
     let nothing = Value::Null;
     let schema = version.pointer("/schema/openAPIV3Schema").unwrap_or(&nothing);
-    let text =
-        format!("{version}{list_kind}{}", conversion.map(|of| of.client.to_string()).unwrap_or_default());
+    let text = format!("{version}{list_kind}{conversion:?}");
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
     drop(text);

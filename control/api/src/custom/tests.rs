@@ -45,6 +45,18 @@ fn a_definition_becomes_a_row_for_each_version_that_is_served() {
 }
 
 #[test]
+fn a_change_of_the_review_versions_alone_takes_effect() {
+    let read = |version: &str| {
+        let mut converted = definition();
+        let webhook = json!({"clientConfig": {"url": "https://example.com"}, "conversionReviewVersions": [version]});
+        converted["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": webhook});
+        Definition::read(&converted).unwrap().stored.custom.clone().unwrap()
+    };
+    let both = [read("v1beta1"), read("v1")];
+    assert_eq!(both[1].conversion.as_ref().unwrap().versions, ["v1"]);
+}
+
+#[test]
 fn a_definition_that_two_threads_read_at_once_is_known_until_both_drop_it() {
     let mut shared = definition();
     shared["spec"]["group"] = "threads.example.com".into();
