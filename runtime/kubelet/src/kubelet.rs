@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::Api;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{ApiLink, Change, Informer, Pace, Recorder};
-use sampan_cri::{ContainerEvent, ContainerId, EventStream, SandboxStatus};
+use sampan_cri::{ContainerEvent, ContainerState, ContainerStatus, ContainerId, EventStream, SandboxStatus};
 use sampan_util::file::{AtomicFile, Durability, Mode};
 use sampan_util::kept;
 use tokio::sync::{Notify, watch};
@@ -349,7 +349,6 @@ fn reserve_former_addresses(config: &Config, sandboxes: &[SandboxStatus]) -> Has
 
 /// Passes the runtime's events to the pods.
 async fn watch_runtime_events(manager: Arc<Manager>, mut events: EventStream, shutdown: CancellationToken) {
-    let runtime = manager.context().config.runtime.clone();
     loop {
         let event = tokio::select! {
             () = shutdown.cancelled() => return,
@@ -375,19 +374,30 @@ async fn watch_runtime_events(manager: Arc<Manager>, mut events: EventStream, sh
             Some(ContainerEvent::NodeWarning { reason, message }) => {
                 manager.context().record_node_event(sampan_client::EventType::Warning, reason, message);
             }
-            Some(ContainerEvent::Recovered) => manager.runtime_recovered(),
-            Some(ContainerEvent::Lagged) => match runtime.list_containers(None).await {
-                Ok(all) => {
-                    for status in all {
-                        manager.container_changed(status).await;
-                    }
+            Some(ContainerEvent::Recovered) => {
+                // The ends must be known first, or a container that has completed meanwhile would be started again.
+                let listed = list_containers(&manager).await;
+                for status in listed.into_iter().filter(|one| matches!(one.state, ContainerState::Exited(_))) {
+                    manager.container_changed(status).await;
                 }
-                Err(error) => {
-                    tracing::warn!(error = sampan_util::error::chain(&error), "failed to list containers")
+                manager.runtime_recovered();
+            }
+            Some(ContainerEvent::Lagged) => {
+                for status in list_containers(&manager).await {
+                    manager.container_changed(status).await;
                 }
-            },
+            }
         }
     }
+}
+
+/// All containers, or none if they cannot be listed.
+async fn list_containers(manager: &Manager) -> Vec<ContainerStatus> {
+    let listed = manager.context().config.runtime.list_containers(None).await;
+    listed.unwrap_or_else(|error| {
+        tracing::warn!(error = sampan_util::error::chain(&error), "failed to list containers");
+        Vec::new()
+    })
 }
 
 /// Retries failed writes whenever the connection to the API server is restored.

@@ -101,6 +101,11 @@ impl FakeRuntime {
         self.events.send(ContainerEvent::Exited { pod, container: id.clone() }).ok();
     }
 
+    /// Reports that the runtime responds again.
+    pub fn recover(&self) {
+        self.events.send(ContainerEvent::Recovered).ok();
+    }
+
     fn begin(&self, id: &ContainerId) -> Result<(), RuntimeError> {
         let container = self.state.lock().containers.get(id).cloned().ok_or_else(|| missing(&id.0))?;
         let command = container.config.command.clone();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use sampan_cri::ContainerRuntime as _;
 use sampan_kubelet::ImageCollection;
 use serde_json::json;
 
@@ -38,6 +39,29 @@ async fn pull_policies_are_kept() {
     node.pod("always", with_image("there:1", "Always"));
     node.phase("always", "Running").await;
     assert_eq!(*node.images.pulled.lock(), ["absent:1", "there:1"]);
+}
+
+#[tokio::test]
+async fn a_container_that_has_completed_while_its_runtime_was_away_is_not_started_again() {
+    let node = TestNode::start().await;
+    node.pod("other", with_image("there:1", "Never"));
+    node.phase("other", "Running").await;
+    let mut spec = with_image("absent:1", "Never");
+    spec["restartPolicy"] = json!("Never");
+    node.pod("job", spec);
+    node.waiting("job", "ErrImageNeverPull").await;
+
+    // The runtime comes back with the image, and with a container of the pod that the kubelet has not seen.
+    node.images.pulled.lock().push("absent:1".into());
+    let sandbox = node.runtime.sandboxes().into_iter().find(|one| one.status.pod.name == "job").unwrap();
+    let config = node.runtime.newest("a").unwrap().config;
+    let unseen = node.runtime.create_container(&sandbox.status.id, config).await.unwrap();
+    node.runtime.end(&unseen, 0, "Completed");
+    node.runtime.recover();
+
+    node.phase("job", "Succeeded").await;
+    let containers = node.runtime.containers();
+    assert!(containers.iter().all(|one| one.status.pod.name == "other" || one.status.id == unseen));
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use sampan_cri::{ImageError, ImageInfo};
 use sampan_meter::Wait;
 
 /// The handler of the Linux runtime's images.
-const LINUX: &str = "oci";
+pub(super) const LINUX: &str = "oci";
 
 /// Why an image must not be pulled now.
 #[derive(Debug)]

@@ -49,11 +49,22 @@ struct BackoffKeys {
     refusals: String,
 }
 
+/// What a call does when its wait is over.
+enum Turn {
+    /// It pulls, and records the result under these keys.
+    Pull(BackoffKeys),
+    /// It returns the node's copy.
+    UseCopy(ImageInfo),
+}
+
 impl BackoffKeys {
-    fn new(reference: &str, credentials: &[PullCredentials]) -> Self {
+    fn new(reference: &str, credentials: &[PullCredentials], lacks_runtime: bool) -> Self {
         // The credentials are part of the key, so that corrected ones are tried at once.
         let digest = Digest::of(format!("{credentials:?}").as_bytes());
-        let pulls = format!("pull {reference} {}", digest.hex());
+        // Pulls that fail for want of the Linux runtime ask the registry too, so they have pauses. Those must not
+        // delay the pod once the runtime is back.
+        let suffix = if lacks_runtime { " without a runtime" } else { "" };
+        let pulls = format!("pull {reference} {}{suffix}", digest.hex());
         let refusals = format!("refusal of {pulls}");
         Self { pulls, refusals }
     }
@@ -62,6 +73,16 @@ impl BackoffKeys {
 impl PacedImages {
     pub(crate) fn new(inner: Arc<dyn ImageService>, meter: Meter) -> Self {
         Self { inner, volumes: None, meter, last_counted: Arc::default() }
+    }
+
+    async fn keys(&self, reference: &str, credentials: &[PullCredentials]) -> BackoffKeys {
+        // A WebAssembly image on the node must not wait for the Linux runtime.
+        let is_found = matches!(self.inner.status(reference).await, Ok(Some(_)));
+        let lacks_runtime = match self.inner.of_handler(decide::LINUX) {
+            Some(linux) if !is_found => linux.status(reference).await.is_err(),
+            _ => false,
+        };
+        BackoffKeys::new(reference, credentials, lacks_runtime)
     }
 
     fn obstacle(&self, keys: &BackoffKeys) -> Option<Obstacle> {
@@ -74,20 +95,22 @@ impl PacedImages {
         self.meter.used().of(Use::Downloads)
     }
 
-    /// Waits for a while until the image may be pulled. Returns the image if it needs no pull.
+    /// Waits for a while until the image may be pulled, or needs no pull.
     async fn wait_for_turn(
         &self,
         reference: &str,
-        keys: &BackoffKeys,
-    ) -> Result<Option<ImageInfo>, ImageError> {
+        credentials: &[PullCredentials],
+    ) -> Result<Turn, ImageError> {
         let mut deadline = None;
-        while let Some(obstacle) = self.obstacle(keys) {
+        loop {
+            let keys = self.keys(reference, credentials).await;
+            let Some(obstacle) = self.obstacle(&keys) else { return Ok(Turn::Pull(keys)) };
             // The copy is looked up each time, because the image may be imported meanwhile.
             let copy = self.inner.status(reference).await?;
-            match decide::while_blocked(&obstacle, copy.as_ref()) {
-                WhileBlocked::UseCopy => return Ok(copy),
-                WhileBlocked::Refuse => return Err(obstacle.into_error(reference)),
-                WhileBlocked::Wait => {}
+            match (decide::while_blocked(&obstacle, copy.as_ref()), copy) {
+                (WhileBlocked::UseCopy, Some(copy)) => return Ok(Turn::UseCopy(copy)),
+                (WhileBlocked::Refuse, _) => return Err(obstacle.into_error(reference)),
+                _ => {}
             }
             let now = Instant::now();
             // A call counts as one refusal, however often it polls.
@@ -100,7 +123,6 @@ impl PacedImages {
             }
             tokio::time::sleep_until(until.min(now + POLL)).await;
         }
-        Ok(None)
     }
 
     /// Pulls an image, and adds it to the meter if its download has not passed through that.
@@ -144,10 +166,10 @@ impl ImageService for PacedImages {
         if !self.meter.is_frugal() {
             return self.pull_and_count(reference, credentials).await;
         }
-        let keys = BackoffKeys::new(reference, credentials);
-        if let Some(pinned) = self.wait_for_turn(reference, &keys).await? {
-            return Ok(pinned);
-        }
+        let keys = match self.wait_for_turn(reference, credentials).await? {
+            Turn::Pull(keys) => keys,
+            Turn::UseCopy(pinned) => return Ok(pinned),
+        };
         let bytes_before = self.downloaded_bytes();
         let pulled = self.pull_and_count(reference, credentials).await;
         match &pulled {
@@ -212,6 +234,7 @@ impl ImageVolumes for PacedImages {
 #[cfg(test)]
 mod tests {
     use sampan_cri::testing::FakeImages;
+    use sampan_linux::{Client, CompositeImages, LinuxImages};
     use sampan_meter::{Cap, Plan};
 
     use super::*;
@@ -267,5 +290,23 @@ mod tests {
             assert!(images.pull("silent:1", &[]).await.unwrap_err().to_string().contains("no answer"));
         }
         assert!(begun.elapsed().is_zero());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pulls_without_the_linux_runtime_have_pauses_that_end_with_its_return() {
+        let (_, fake, meter) = images();
+        let beside = |linux: Arc<dyn ImageService>| {
+            PacedImages::new(Arc::new(CompositeImages::new(fake.clone(), linux)), meter.clone())
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let without = beside(Arc::new(LinuxImages::new(Client::new(&directory.path().join("none")))));
+        let error = without.pull("missing:1", &[]).await.unwrap_err().to_string();
+        assert!(error.contains("the container runtime"), "{error}");
+        let error = without.pull("missing:1", &[]).await.unwrap_err().to_string();
+        assert!(error.contains("to spare the data plan"), "{error}");
+
+        let begun = Instant::now();
+        let error = beside(fake.clone()).pull("missing:1", &[]).await.unwrap_err().to_string();
+        assert!(error.contains("no such image") && begun.elapsed().is_zero(), "{error}");
     }
 }
