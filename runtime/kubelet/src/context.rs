@@ -51,6 +51,8 @@ pub struct Context {
     pub site_node_deleted: Notify,
     /// Notified when the node's status must be written again.
     pub report: Notify,
+    /// Notified when the container runtime responds again.
+    pub runtime_recovered: Notify,
     /// The node's data plan in the API.
     pub data_plan: Mutex<crate::node::data_plan::View>,
     /// The resources that pods have reserved.

@@ -118,6 +118,7 @@ impl Kubelet {
             status_unready: Notify::new(),
             site_node_deleted: Notify::new(),
             report: Notify::new(),
+            runtime_recovered: Notify::new(),
             data_plan: Mutex::default(),
             ledger: Mutex::default(),
             interrupted,

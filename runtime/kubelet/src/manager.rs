@@ -250,6 +250,7 @@ impl Manager {
 
     /// The runtime responds again.
     pub fn runtime_recovered(self: &Arc<Self>) {
+        self.context.runtime_recovered.notify_waiters();
         for uid in self.slots.uids() {
             if let Some(slot) = self.slots.get(&uid) {
                 self.handle_event(&slot, Event::RuntimeRecovered);

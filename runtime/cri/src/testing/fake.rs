@@ -385,7 +385,7 @@ fn info(name: &str) -> ImageInfo {
         names: vec![name.into()],
         digests: vec![],
         size_bytes: 42,
-        handler: "wasm".into(),
+        handler: if name.contains("linux") { "oci" } else { "wasm" }.into(),
         pinned: false,
     }
 }
@@ -407,6 +407,9 @@ impl ImageService for FakeImages {
         }
         if name.starts_with("silent") {
             return Err(ImageError::Unreachable { name: name.into(), why: "no answer".into() });
+        }
+        if name.contains("stalled") {
+            std::future::pending::<()>().await;
         }
         self.pulled.lock().push(name.into());
         Ok(info(name))

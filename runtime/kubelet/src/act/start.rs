@@ -45,6 +45,7 @@ pub async fn start(context: &Context, start: StartRequest<'_>, cancel: &Cancella
     let image = tokio::select! {
         biased;
         () = cancel.cancelled() => return StartOutcome::Cancelled,
+        () = runtime_recovers(context, start.container) => return StartOutcome::Cancelled,
         image = stand_in::ensure(context, start.pod, start.container) => image,
     };
     let image = match image {
@@ -62,6 +63,8 @@ pub async fn start(context: &Context, start: StartRequest<'_>, cancel: &Cancella
     let config = tokio::select! {
         biased;
         () = cancel.cancelled() => return StartOutcome::Cancelled,
+        // This step may wait for the image of another container.
+        () = context.runtime_recovered.notified() => return StartOutcome::Cancelled,
         config = container_config::build(context, request, &image) => config,
     };
     let config = match config {
@@ -116,6 +119,18 @@ pub async fn start(context: &Context, start: StartRequest<'_>, cancel: &Cancella
             "the container was not found after it was started".into(),
             None,
         ),
+    }
+}
+
+/// Returns when the runtime responds again, so that the start is planned anew: the node may have the image after all, or
+/// the container may have completed meanwhile. The compilation of a WebAssembly image goes on.
+async fn runtime_recovers(context: &Context, container: &Container) {
+    loop {
+        context.runtime_recovered.notified().await;
+        let found = context.config.images.status(container.image.as_deref().unwrap_or_default()).await;
+        if !matches!(found, Ok(Some(image)) if image.handler == super::mixed::WASM) {
+            return;
+        }
     }
 }
 

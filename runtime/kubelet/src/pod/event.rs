@@ -203,7 +203,6 @@ impl PodState {
     /// would keep the pods down for up to five more minutes.
     fn runtime_recovered(&mut self, now: Timestamp) {
         for history in self.containers.values_mut() {
-            // This also shortens the pause after a start that is under way, and still fails.
             history.pull = Default::default();
             if let Some(failure) = &mut history.failure {
                 failure.retry_at = now;

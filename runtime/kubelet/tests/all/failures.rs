@@ -42,26 +42,31 @@ async fn pull_policies_are_kept() {
 }
 
 #[tokio::test]
-async fn a_container_that_has_completed_while_its_runtime_was_away_is_not_started_again() {
+async fn when_the_runtime_is_back_pods_start_from_its_images_unless_they_have_completed() {
+    const IMAGE: &str = "absent-linux-stalled:1";
     let node = TestNode::start().await;
     node.pod("other", with_image("there:1", "Never"));
     node.phase("other", "Running").await;
-    let mut spec = with_image("absent:1", "Never");
+    let mut config = node.runtime.newest("a").unwrap().config;
+    config.image = IMAGE.into();
+    let mut spec = with_image(IMAGE, "IfNotPresent");
+    node.pod("service", spec.clone());
     spec["restartPolicy"] = json!("Never");
     node.pod("job", spec);
-    node.waiting("job", "ErrImageNeverPull").await;
+    node.event("service", "Pulling").await;
+    node.event("job", "Pulling").await;
 
-    // The runtime comes back with the image, and with a container of the pod that the kubelet has not seen.
-    node.images.pulled.lock().push("absent:1".into());
+    // The runtime comes back with the image, and with a container of the Job that the kubelet has not seen.
+    node.images.pulled.lock().push(IMAGE.into());
     let sandbox = node.runtime.sandboxes().into_iter().find(|one| one.status.pod.name == "job").unwrap();
-    let config = node.runtime.newest("a").unwrap().config;
     let unseen = node.runtime.create_container(&sandbox.status.id, config).await.unwrap();
     node.runtime.end(&unseen, 0, "Completed");
     node.runtime.recover();
 
+    node.phase("service", "Running").await;
     node.phase("job", "Succeeded").await;
     let containers = node.runtime.containers();
-    assert!(containers.iter().all(|one| one.status.pod.name == "other" || one.status.id == unseen));
+    assert!(containers.iter().all(|one| one.status.pod.name != "job" || one.status.id == unseen));
 }
 
 #[tokio::test]

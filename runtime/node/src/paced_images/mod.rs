@@ -36,6 +36,8 @@ pub(crate) struct PacedImages {
     inner: Arc<dyn ImageService>,
     /// The same as `inner`, if these are the images for volumes.
     volumes: Option<Arc<dyn ImageVolumes>>,
+    /// The images of the Linux runtime, if the node has one.
+    linux: Option<Arc<dyn ImageService>>,
     meter: Meter,
     /// The ID of the Linux image that was counted last: pods that share a pull count it once.
     last_counted: Arc<Mutex<String>>,
@@ -47,14 +49,6 @@ struct BackoffKeys {
     pulls: String,
     /// For [`REFUSALS`].
     refusals: String,
-}
-
-/// What a call does when its wait is over.
-enum Turn {
-    /// It pulls, and records the result under these keys.
-    Pull(BackoffKeys),
-    /// It returns the node's copy.
-    UseCopy(ImageInfo),
 }
 
 impl BackoffKeys {
@@ -72,17 +66,18 @@ impl BackoffKeys {
 
 impl PacedImages {
     pub(crate) fn new(inner: Arc<dyn ImageService>, meter: Meter) -> Self {
-        Self { inner, volumes: None, meter, last_counted: Arc::default() }
+        let linux = inner.of_handler(decide::LINUX);
+        Self { inner, volumes: None, linux, meter, last_counted: Arc::default() }
     }
 
-    async fn keys(&self, reference: &str, credentials: &[PullCredentials]) -> BackoffKeys {
-        // A WebAssembly image on the node must not wait for the Linux runtime.
-        let is_found = matches!(self.inner.status(reference).await, Ok(Some(_)));
-        let lacks_runtime = match self.inner.of_handler(decide::LINUX) {
-            Some(linux) if !is_found => linux.status(reference).await.is_err(),
-            _ => false,
-        };
-        BackoffKeys::new(reference, credentials, lacks_runtime)
+    /// Whether the image may be one of a Linux runtime that does not respond.
+    async fn lacks_runtime(&self, reference: &str) -> bool {
+        let Some(linux) = &self.linux else { return false };
+        // A WebAssembly image on the node must not wait for that runtime.
+        if matches!(self.inner.status(reference).await, Ok(Some(_))) {
+            return false;
+        }
+        linux.status(reference).await.is_err()
     }
 
     fn obstacle(&self, keys: &BackoffKeys) -> Option<Obstacle> {
@@ -95,22 +90,20 @@ impl PacedImages {
         self.meter.used().of(Use::Downloads)
     }
 
-    /// Waits for a while until the image may be pulled, or needs no pull.
+    /// Waits for a while until the image may be pulled. Returns the image if it needs no pull.
     async fn wait_for_turn(
         &self,
         reference: &str,
-        credentials: &[PullCredentials],
-    ) -> Result<Turn, ImageError> {
+        keys: &BackoffKeys,
+    ) -> Result<Option<ImageInfo>, ImageError> {
         let mut deadline = None;
-        loop {
-            let keys = self.keys(reference, credentials).await;
-            let Some(obstacle) = self.obstacle(&keys) else { return Ok(Turn::Pull(keys)) };
+        while let Some(obstacle) = self.obstacle(keys) {
             // The copy is looked up each time, because the image may be imported meanwhile.
             let copy = self.inner.status(reference).await?;
-            match (decide::while_blocked(&obstacle, copy.as_ref()), copy) {
-                (WhileBlocked::UseCopy, Some(copy)) => return Ok(Turn::UseCopy(copy)),
-                (WhileBlocked::Refuse, _) => return Err(obstacle.into_error(reference)),
-                _ => {}
+            match decide::while_blocked(&obstacle, copy.as_ref()) {
+                WhileBlocked::UseCopy => return Ok(copy),
+                WhileBlocked::Refuse => return Err(obstacle.into_error(reference)),
+                WhileBlocked::Wait => {}
             }
             let now = Instant::now();
             // A call counts as one refusal, however often it polls.
@@ -123,6 +116,7 @@ impl PacedImages {
             }
             tokio::time::sleep_until(until.min(now + POLL)).await;
         }
+        Ok(None)
     }
 
     /// Pulls an image, and adds it to the meter if its download has not passed through that.
@@ -166,10 +160,10 @@ impl ImageService for PacedImages {
         if !self.meter.is_frugal() {
             return self.pull_and_count(reference, credentials).await;
         }
-        let keys = match self.wait_for_turn(reference, credentials).await? {
-            Turn::Pull(keys) => keys,
-            Turn::UseCopy(pinned) => return Ok(pinned),
-        };
+        let keys = BackoffKeys::new(reference, credentials, self.lacks_runtime(reference).await);
+        if let Some(pinned) = self.wait_for_turn(reference, &keys).await? {
+            return Ok(pinned);
+        }
         let bytes_before = self.downloaded_bytes();
         let pulled = self.pull_and_count(reference, credentials).await;
         match &pulled {
@@ -221,7 +215,7 @@ impl ImageService for PacedImages {
     fn volumes(&self) -> Option<Arc<dyn ImageVolumes>> {
         let volumes = self.inner.volumes()?;
         let inner: Arc<dyn ImageService> = volumes.clone();
-        Some(Arc::new(Self { inner, volumes: Some(volumes), ..self.clone() }))
+        Some(Arc::new(Self { inner, volumes: Some(volumes), linux: None, ..self.clone() }))
     }
 }
 
@@ -303,6 +297,9 @@ mod tests {
         let error = without.pull("missing:1", &[]).await.unwrap_err().to_string();
         assert!(error.contains("the container runtime"), "{error}");
         let error = without.pull("missing:1", &[]).await.unwrap_err().to_string();
+        assert!(error.contains("to spare the data plan"), "{error}");
+        // A pod with containers of both kinds asks the WebAssembly runtime alone.
+        let error = without.of_handler("wasm").unwrap().pull("missing:1", &[]).await.unwrap_err().to_string();
         assert!(error.contains("to spare the data plan"), "{error}");
 
         let begun = Instant::now();
