@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::Api;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{ApiLink, Change, Informer, Pace, Recorder};
-use sampan_cri::{ContainerEvent, ContainerState, ContainerStatus, ContainerId, EventStream, SandboxStatus};
+use sampan_cri::{ContainerEvent, ContainerId, ContainerState, ContainerStatus, EventStream, SandboxStatus};
 use sampan_util::file::{AtomicFile, Durability, Mode};
 use sampan_util::kept;
 use tokio::sync::{Notify, watch};
@@ -378,7 +378,8 @@ async fn watch_runtime_events(manager: Arc<Manager>, mut events: EventStream, sh
             Some(ContainerEvent::Recovered) => {
                 // The ends must be known first, or a container that has completed meanwhile would be started again.
                 let listed = list_containers(&manager).await;
-                for status in listed.into_iter().filter(|one| matches!(one.state, ContainerState::Exited(_))) {
+                for status in listed.into_iter().filter(|one| matches!(one.state, ContainerState::Exited(_)))
+                {
                     manager.container_changed(status).await;
                 }
                 manager.runtime_recovered();

@@ -44,14 +44,20 @@ pub(crate) async fn watch(inner: Weak<Inner>) {
         let mut delays = [].iter();
         loop {
             let Some(runtime) = inner.upgrade() else { return };
-            let has_responded = relist(&runtime, &mut seen).await.is_ok();
+            let has_responded = match relist(&runtime, &mut seen).await {
+                Ok(()) => true,
+                // A busy machine is no outage, whose end would interrupt pulls.
+                Err(RuntimeError::TimedOut { .. }) => is_responding,
+                Err(_) => false,
+            };
             if has_responded && !is_responding {
                 runtime.send_event(ContainerEvent::Recovered);
             }
             is_responding = has_responded;
             drop(runtime);
             // A containerd that is starting accepts the subscription before it lists containers.
-            let interval = if is_responding { LIST_INTERVAL_WITH_EVENTS } else { LIST_INTERVAL_WITHOUT_EVENTS };
+            let interval =
+                if is_responding { LIST_INTERVAL_WITH_EVENTS } else { LIST_INTERVAL_WITHOUT_EVENTS };
             match tokio::time::timeout(*delays.next().unwrap_or(&interval), signals.next()).await {
                 Ok(Some(batch)) if batch.iter().all(Result::is_ok) => {
                     tokio::time::sleep(DEBOUNCE).await;

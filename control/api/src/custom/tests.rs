@@ -48,7 +48,8 @@ fn a_definition_becomes_a_row_for_each_version_that_is_served() {
 fn a_change_of_the_review_versions_alone_takes_effect() {
     let read = |version: &str| {
         let mut converted = definition();
-        let webhook = json!({"clientConfig": {"url": "https://example.com"}, "conversionReviewVersions": [version]});
+        let webhook =
+            json!({"clientConfig": {"url": "https://example.com"}, "conversionReviewVersions": [version]});
         converted["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": webhook});
         Definition::read(&converted).unwrap().stored.custom.clone().unwrap()
     };
@@ -62,7 +63,8 @@ fn a_definition_that_two_threads_read_at_once_is_known_until_both_drop_it() {
     shared["spec"]["group"] = "threads.example.com".into();
     // Reading a large schema takes long enough for the threads to overlap, also on one core.
     let fields = (0..2000).map(|number| (format!("field{number}"), json!({"type": "string"})));
-    shared["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = Value::Object(fields.collect());
+    shared["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] =
+        Value::Object(fields.collect());
     for round in 0..10 {
         let start = std::sync::Barrier::new(2);
         let read = || {

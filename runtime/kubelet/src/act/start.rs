@@ -122,13 +122,13 @@ pub async fn start(context: &Context, start: StartRequest<'_>, cancel: &Cancella
     }
 }
 
-/// Returns when the runtime responds again, so that the start is planned anew: the node may have the image after all, or
-/// the container may have completed meanwhile. The compilation of a WebAssembly image goes on.
+/// Returns when the Linux runtime is back with the container's image. The start is then planned anew: it may need no pull,
+/// or the container may have completed meanwhile. The work on other images goes on.
 async fn runtime_recovers(context: &Context, container: &Container) {
     loop {
         context.runtime_recovered.notified().await;
         let found = context.config.images.status(container.image.as_deref().unwrap_or_default()).await;
-        if !matches!(found, Ok(Some(image)) if image.handler == super::mixed::WASM) {
+        if matches!(found, Ok(Some(image)) if image.handler != super::mixed::WASM) {
             return;
         }
     }

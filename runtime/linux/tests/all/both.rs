@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use futures::StreamExt as _;
 use sampan_cri::testing::FakeRuntime;
 use sampan_cri::{
-    ContainerEvent, ContainerId, ContainerRuntime, ImageError, ImageInfo, ImageService, Progress, PullCredentials,
-    RuntimeError, SandboxId,
+    ContainerEvent, ContainerId, ContainerRuntime, ImageError, ImageInfo, ImageService, Progress,
+    PullCredentials, RuntimeError, SandboxId,
 };
 use sampan_linux::{Client, CompositeImages, CompositeRuntime, LinuxImages, LinuxRuntime};
 use tempfile::TempDir;
@@ -197,7 +197,8 @@ async fn a_runtime_that_responds_again_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("s");
     let linux = LinuxRuntime::new(Client::new(&socket), pods::config(folder.path())).unwrap();
-    let mut events = CompositeRuntime::new(FakeRuntime::new(), Arc::new(Images("wasm")), linux.clone()).events();
+    let mut events =
+        CompositeRuntime::new(FakeRuntime::new(), Arc::new(Images("wasm")), linux.clone()).events();
     assert!(tokio::time::timeout(Duration::from_millis(1500), events.next()).await.is_err());
 
     let _mock = Mock::serve(&socket).await;
