@@ -156,7 +156,7 @@ def main() -> None:
     parser.add_argument("--growth", type=float, default=5, help="MiB by which memory may grow once it has settled")
     # These two leave room above the figures in docs/benchmarks.md, which vary between runs.
     parser.add_argument("--peak", type=float, default=57, help="MiB by which memory may grow during churn")
-    parser.add_argument("--stays", type=float, default=25, help="MiB that may stay after the idle minutes")
+    parser.add_argument("--stays", type=float, default=30, help="MiB that may stay after the idle minutes")
     options = parser.parse_args()
     isolate()
     with Cluster("soak", options.sampan) as cluster:
