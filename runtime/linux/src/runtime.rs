@@ -141,6 +141,11 @@ impl ContainerRuntime for LinuxRuntime {
             Err(RuntimeError::NotFound { .. }) => return Ok(()),
             Err(error) => return Err(error),
         };
+        // If the node stops in between, only the runtime's record leads to the control group, so the group goes first.
+        // That fails with a runtime that keeps groups in it until the removal, and is then repeated below.
+        if let Some(config) = &config {
+            drop(self.inner.change_cgroup(config.clone(), Cgroups::remove).await);
+        }
         unless_missing(self.inner.remove(id).await)?;
         crate::sub_paths::release_all(id);
         if let Some(config) = config {
