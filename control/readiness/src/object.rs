@@ -25,7 +25,7 @@ const RELEASE_FAILURES: [&str; 6] =
 /// A Release is judged by its condition like any other object. So a bundle that contains its own Release must not wait
 /// for that one.
 pub fn readiness(object: &Value, pods: &[Value]) -> Readiness {
-    if is_deleted(object) {
+    if is_deleted(object) && !deletes_itself(object) {
         return InProgress("it is being deleted".to_owned());
     }
     match group_kind(object) {
@@ -43,6 +43,12 @@ pub fn readiness(object: &Value, pods: &[Value]) -> Readiness {
         ("sampan.dev", "Plan") => plan(object),
         _ => by_convention(object),
     }
+}
+
+/// Whether this is a complete Job with a time to live. Its deletion, which lasts until its pods are gone, is no fault.
+fn deletes_itself(object: &Value) -> bool {
+    let has_ttl = object.pointer("/spec/ttlSecondsAfterFinished").is_some_and(Value::is_number);
+    group_kind(object) == ("batch", "Job") && has_ttl && is(object, "Complete")
 }
 
 /// The readiness of a node, of which only the status is read.

@@ -286,6 +286,20 @@ fn each_kind_without_pods_has_its_rule() {
 }
 
 #[test]
+fn a_complete_job_stays_ready_while_it_deletes_itself() {
+    let ttl = json!({"ttlSecondsAfterFinished": 0});
+    for (spec, condition, expected) in [
+        (&ttl, "Complete", Ready),
+        (&ttl, "Failed", waits("it is being deleted")),
+        (&json!({}), "Complete", waits("it is being deleted")),
+    ] {
+        let mut job = object("batch/v1/Job", spec.clone(), with(condition, "True", ""));
+        job["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        assert_eq!(readiness(&job, &[]), expected, "{job}");
+    }
+}
+
+#[test]
 fn only_workloads_and_jobs_select_pods() {
     let expression = json!({"matchExpressions": [{"key": "a", "operator": "In", "values": ["b"]}]});
     for (kind, selector, expected) in [

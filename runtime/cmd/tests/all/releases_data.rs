@@ -154,6 +154,10 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
             object("v1", "Service", "web", json!({"spec": {"selector": {"app": "web"}, "ports": ports}}));
         let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
         job["spec"]["ttlSecondsAfterFinished"] = 0.into();
+        if version == "2" {
+            // This keeps the Job in its deletion, during which the release must stay ready.
+            job["metadata"]["finalizers"] = json!(["example.com/slow"]);
+        }
         vendor.pack(version, &[claim("data"), web, service, job])
     };
     let job = "/apis/batch/v1/namespaces/shop/jobs/migrate";
@@ -172,6 +176,10 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
             && output.contains("Warning: service/web: none of its pods accepts connections at port 9100"),
         "{output}"
     );
+    site.until(job, &|job| job["metadata"]["deletionTimestamp"].is_string()).await;
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    assert_eq!(site.get(RELEASE).await["status"]["unready"], Value::Null);
+    site.send("PATCH", job, &json!({"metadata": {"finalizers": null}})).await.unwrap();
     site.until(job, &Value::is_null).await;
     assert_eq!(vendor.apply(&chart("3", 8081, 1, "true"), &data, &[]), None);
     site.reaches("Verifying", "at port 8081").await;
