@@ -136,14 +136,17 @@ impl ContainerRuntime for LinuxRuntime {
 
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), RuntimeError> {
         let id = raw(&id.0);
-        let config = match self.inner.sandbox_status(id).await {
-            Ok(status) => convert::sandbox_config(&status.annotations),
+        let status = match self.inner.sandbox_status(id).await {
+            Ok(status) => status,
             Err(RuntimeError::NotFound { .. }) => return Ok(()),
             Err(error) => return Err(error),
         };
+        let config = convert::sandbox_config(&status.annotations);
+        // The removal of a control group that still has processes can take systemd minutes.
+        let is_stopped = status.state() == cri::PodSandboxState::SandboxNotready;
         // If the node stops in between, only the runtime's record leads to the control group, so the group goes first.
         // That fails with a runtime that keeps groups in it until the removal, and is then repeated below.
-        if let Some(config) = &config {
+        if is_stopped && let Some(config) = &config {
             drop(self.inner.change_cgroup(config.clone(), Cgroups::remove).await);
         }
         unless_missing(self.inner.remove(id).await)?;
