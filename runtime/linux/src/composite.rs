@@ -120,7 +120,8 @@ impl CompositeRuntime {
         pods.get_key_value(sandbox).or_else(|| pods.iter().find(has)).map_or(sandbox, |(id, _)| id).clone()
     }
 
-    fn known(&self, status: ContainerStatus) -> ContainerStatus {
+    fn known(&self, mut status: ContainerStatus) -> ContainerStatus {
+        self.unseen.correct_exit(&mut status);
         ContainerStatus { sandbox: self.known_id(&status.sandbox), ..status }
     }
 

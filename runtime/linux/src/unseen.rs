@@ -3,10 +3,13 @@
 //! The kubelet lists sandboxes once, when it starts. If the Linux runtime does not respond then, it takes their pods for
 //! ended, and their addresses for free. The sandboxes must not run on: another pod could not use such an address.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sampan_cri::{ContainerRuntime as _, RuntimeError, SandboxId};
+use sampan_cri::{
+    ContainerId, ContainerRuntime as _, ContainerState, ContainerStatus, RuntimeError, SandboxId,
+};
 use sampan_util::error::chain;
 use tokio::sync::Mutex;
 
@@ -16,6 +19,10 @@ use crate::LinuxRuntime;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The pause after a sandbox could not be stopped.
 const STOP_PAUSE: Duration = Duration::from_secs(15);
+/// How long their containers may take to end. This is the default of a pod, whose own period the runtime does not know.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The exit code of a container that SIGTERM has ended.
+const TERMINATED: i32 = 143;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum State {
@@ -30,12 +37,16 @@ enum State {
 
 /// Whether there may be such sandboxes. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct UnseenSandboxes(Arc<Mutex<State>>);
+pub(crate) struct UnseenSandboxes {
+    state: Arc<Mutex<State>>,
+    /// Their containers that were told to stop.
+    interrupted: Arc<parking_lot::Mutex<HashSet<ContainerId>>>,
+}
 
 impl UnseenSandboxes {
     /// Records the outcome of a list. If the first one has failed, the sandboxes are stopped once the runtime responds.
     pub(crate) async fn listed(&self, linux: &LinuxRuntime, has_succeeded: bool) {
-        let mut state = self.0.lock().await;
+        let mut state = self.state.lock().await;
         if *state != State::Unlisted {
             return;
         }
@@ -54,8 +65,9 @@ impl UnseenSandboxes {
 
     /// Stops them, if there may be any. It must succeed before a sandbox is created, which would be taken for one of them.
     pub(crate) async fn stop(&self, linux: &LinuxRuntime) -> Result<(), RuntimeError> {
-        let mut state = self.0.lock().await;
+        let mut state = self.state.lock().await;
         if *state == State::Pending {
+            self.stop_containers(linux).await?;
             for sandbox in linux.list_sandboxes().await? {
                 if let Err(error) = linux.stop_sandbox(&sandbox.id).await {
                     let error = chain(&error);
@@ -71,6 +83,33 @@ impl UnseenSandboxes {
         }
         *state = State::Settled;
         Ok(())
+    }
+
+    /// Stops all running containers gracefully, because the stop of a sandbox would kill them.
+    async fn stop_containers(&self, linux: &LinuxRuntime) -> Result<(), RuntimeError> {
+        let mut running = linux.list_containers(None).await?;
+        running.retain(|container| matches!(container.state, ContainerState::Running { .. }));
+        self.interrupted.lock().extend(running.iter().map(|container| container.id.clone()));
+        let stops = running.iter().map(async |container| {
+            if let Err(error) = linux.stop_container(&container.id, GRACE_PERIOD).await {
+                tracing::warn!(
+                    container = container.id.0,
+                    error = chain(&error),
+                    "failed to stop a container of an earlier run; it is killed with its sandbox"
+                );
+            }
+        });
+        futures::future::join_all(stops).await;
+        Ok(())
+    }
+
+    /// Reports a container that was stopped here as failed: a Job that exits with 0 on SIGTERM has not done its work.
+    pub(crate) fn correct_exit(&self, status: &mut ContainerStatus) {
+        let ContainerState::Exited(exit) = &mut status.state else { return };
+        if exit.code == 0 && self.interrupted.lock().contains(&status.id) {
+            exit.code = TERMINATED;
+            "Error".clone_into(&mut exit.reason);
+        }
     }
 }
 

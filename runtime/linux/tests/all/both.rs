@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use futures::StreamExt as _;
 use sampan_cri::testing::FakeRuntime;
 use sampan_cri::{
-    ContainerEvent, ContainerId, ContainerRuntime, ImageError, ImageInfo, ImageService, Progress,
-    PullCredentials, RuntimeError, SandboxId,
+    ContainerEvent, ContainerId, ContainerRuntime, ContainerState, ImageError, ImageInfo, ImageService,
+    Progress, PullCredentials, RuntimeError, SandboxId,
 };
 use sampan_linux::{Client, CompositeImages, CompositeRuntime, LinuxImages, LinuxRuntime};
 use tempfile::TempDir;
@@ -190,6 +190,43 @@ async fn sandboxes_that_the_kubelet_has_not_seen_are_stopped_when_the_runtime_re
         };
         tokio::time::timeout(Duration::from_secs(60), settled).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn containers_that_the_kubelet_has_not_seen_are_stopped_gracefully_and_do_not_count_as_complete() {
+    let mut node = Node::new().await;
+    let pod = node.sandbox(false).await;
+    let mut ids = Vec::new();
+    for name in ["complete", "interrupted"] {
+        // This command exits with 0 when it is told to stop, and with 137 when it is killed.
+        let mut config = pods::container("linux", 0, &["polite"]);
+        config.name = name.into();
+        let id = node.both.create_container(&pod, config).await.unwrap();
+        node.both.start_container(&id).await.unwrap();
+        ids.push(id);
+    }
+    let (socket, hidden) = (node.folder.path().join("s"), node.folder.path().join("hidden"));
+    std::fs::rename(&socket, &hidden).unwrap();
+    let runtime = LinuxRuntime::new(Client::new(&socket), pods::config(node.folder.path())).unwrap();
+    node.both = CompositeRuntime::new(FakeRuntime::new(), Arc::new(Images("wasm")), runtime.clone());
+    assert!(node.both.list_sandboxes().await.unwrap().is_empty());
+    node.linux.fake.end(&node.linux.fake.newest("complete").unwrap().status.id, 0, "Completed");
+    std::fs::rename(&hidden, &socket).unwrap();
+
+    let stopped = async {
+        while node.linux.fake.sandboxes().iter().any(|sandbox| sandbox.status.ready) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), stopped).await.unwrap();
+    let code =
+        async |runtime: &dyn ContainerRuntime, id| match runtime.container_status(id).await.unwrap().state {
+            ContainerState::Exited(exit) => exit.code,
+            other => panic!("{other:?}"),
+        };
+    assert_eq!(code(&runtime, &ids[1]).await, 0);
+    assert_eq!(code(&node.both, &ids[1]).await, 143);
+    assert_eq!(code(&node.both, &ids[0]).await, 0);
 }
 
 #[tokio::test]
