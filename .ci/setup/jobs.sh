@@ -67,7 +67,7 @@ failures() {
   local pattern
   for pattern in 'panicked at' '^FAILED' '^error'; do
     if grep -aq "$pattern" "$1"; then
-      grep -a -A 3 "$pattern" "$1" | tail -n 8 | cut -c 1-300
+      grep -a -A 11 "$pattern" "$1" | tail -n 12 | cut -c 1-300
       return
     fi
   done
