@@ -90,7 +90,8 @@ impl CompositeRuntime {
         wasm_images: Arc<dyn ImageService>,
         linux: LinuxRuntime,
     ) -> Self {
-        Self { wasm, wasm_images, linux, pods: Mutex::default(), unseen: UnseenSandboxes::default() }
+        let unseen = UnseenSandboxes::new(&linux);
+        Self { wasm, wasm_images, linux, pods: Mutex::default(), unseen }
     }
 
     fn of(&self, id: &str) -> &dyn ContainerRuntime {

@@ -113,7 +113,7 @@ async fn relist(runtime: &Inner, seen: &mut States) -> Result<(), RuntimeError> 
     Ok(())
 }
 
-fn is_running(container: &cri::Container) -> bool {
+pub(crate) fn is_running(container: &cri::Container) -> bool {
     container.state == i32::from(cri::ContainerState::ContainerRunning)
 }
 

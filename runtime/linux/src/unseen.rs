@@ -4,6 +4,7 @@
 //! ended, and their addresses for free. The sandboxes must not run on: another pod could not use such an address.
 
 use std::collections::HashSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +12,11 @@ use sampan_cri::{
     ContainerId, ContainerRuntime as _, ContainerState, ContainerStatus, RuntimeError, SandboxId,
 };
 use sampan_util::error::chain;
+use sampan_util::kept;
 use tokio::sync::Mutex;
 
 use crate::LinuxRuntime;
+use crate::events::is_running;
 
 /// The pause before a runtime that does not respond is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -36,14 +39,19 @@ enum State {
 }
 
 /// Whether there may be such sandboxes. Cheap to clone.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct UnseenSandboxes {
     state: Arc<Mutex<State>>,
-    /// Their containers that were told to stop.
+    /// Their containers that were told to stop, also in an earlier run.
     interrupted: Arc<parking_lot::Mutex<HashSet<ContainerId>>>,
 }
 
 impl UnseenSandboxes {
+    pub(crate) fn new(linux: &LinuxRuntime) -> Self {
+        let interrupted = kept::read_json(&interrupted_path(linux)).unwrap_or_default();
+        Self { state: Arc::default(), interrupted: Arc::new(parking_lot::Mutex::new(interrupted)) }
+    }
+
     /// Records the outcome of a list. If the first one has failed, the sandboxes are stopped once the runtime responds.
     pub(crate) async fn listed(&self, linux: &LinuxRuntime, has_succeeded: bool) {
         let mut state = self.state.lock().await;
@@ -87,13 +95,35 @@ impl UnseenSandboxes {
 
     /// Stops all running containers gracefully, because the stop of a sandbox would kill them.
     async fn stop_containers(&self, linux: &LinuxRuntime) -> Result<(), RuntimeError> {
-        let mut running = linux.list_containers(None).await?;
-        running.retain(|container| matches!(container.state, ContainerState::Running { .. }));
-        self.interrupted.lock().extend(running.iter().map(|container| container.id.clone()));
-        let stops = running.iter().map(async |container| {
-            if let Err(error) = linux.stop_container(&container.id, GRACE_PERIOD).await {
+        let (mut existing, mut running) = (HashSet::new(), Vec::new());
+        for container in linux.inner.containers("").await? {
+            let id = linux.inner.container_id(&container.id).await?;
+            if is_running(&container) {
+                running.push(id.clone());
+            }
+            existing.insert(id);
+        }
+        if running.is_empty() {
+            return Ok(());
+        }
+
+        // The node may restart before the kubelet has seen the exits, so the file is written before the first signal.
+        let interrupted = {
+            let mut interrupted = self.interrupted.lock();
+            interrupted.retain(|id| existing.contains(id));
+            interrupted.extend(running.iter().cloned());
+            interrupted.clone()
+        };
+        let path = interrupted_path(linux);
+        let written = tokio::task::spawn_blocking(move || kept::write_json(&path, &interrupted)).await;
+        if let Err(error) = written.map_err(std::io::Error::other).flatten() {
+            tracing::warn!(%error, "failed to write the list of interrupted Linux containers");
+        }
+
+        let stops = running.iter().map(async |id| {
+            if let Err(error) = linux.stop_container(id, GRACE_PERIOD).await {
                 tracing::warn!(
-                    container = container.id.0,
+                    container = id.0,
                     error = chain(&error),
                     "failed to stop a container of an earlier run; it is killed with its sandbox"
                 );
@@ -111,6 +141,10 @@ impl UnseenSandboxes {
             "Error".clone_into(&mut exit.reason);
         }
     }
+}
+
+fn interrupted_path(linux: &LinuxRuntime) -> PathBuf {
+    linux.inner.config.directory.join("interrupted.json")
 }
 
 async fn retry_stop(linux: LinuxRuntime, id: SandboxId) {

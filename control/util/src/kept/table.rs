@@ -185,6 +185,7 @@ pub const CHECKED: &[Row] = &[
             "runtime/containers/*",
             "runtime/sandboxes/*",
             "kubelet/interrupted.json",
+            "kubelet/linux/interrupted.json",
             "kubelet/devices.json",
         ],
         check: "a checksum",

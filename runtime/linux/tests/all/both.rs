@@ -227,6 +227,8 @@ async fn containers_that_the_kubelet_has_not_seen_are_stopped_gracefully_and_do_
     assert_eq!(code(&runtime, &ids[1]).await, 0);
     assert_eq!(code(&node.both, &ids[1]).await, 143);
     assert_eq!(code(&node.both, &ids[0]).await, 0);
+    let restarted = CompositeRuntime::new(FakeRuntime::new(), Arc::new(Images("wasm")), runtime);
+    assert_eq!(code(&restarted, &ids[1]).await, 143);
 }
 
 #[tokio::test]
