@@ -154,7 +154,7 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
             object("v1", "Service", "web", json!({"spec": {"selector": {"app": "web"}, "ports": ports}}));
         let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
         job["spec"]["ttlSecondsAfterFinished"] = 0.into();
-        if version == "2" {
+        if version == "5" {
             // This keeps the Job in its deletion, during which the release must stay ready.
             job["metadata"]["finalizers"] = json!(["example.com/slow"]);
         }
@@ -176,17 +176,39 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
             && output.contains("Warning: service/web: none of its pods accepts connections at port 9100"),
         "{output}"
     );
-    site.until(job, &|job| job["metadata"]["deletionTimestamp"].is_string()).await;
-    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-    assert_eq!(site.get(RELEASE).await["status"]["unready"], Value::Null);
-    site.send("PATCH", job, &json!({"metadata": {"finalizers": null}})).await.unwrap();
     site.until(job, &Value::is_null).await;
     assert_eq!(vendor.apply(&chart("3", 8081, 1, "true"), &data, &[]), None);
     site.reaches("Verifying", "at port 8081").await;
     time_out(&site, "3").await;
     site.reaches("RolledBack", "at port 8081").await;
     assert!(vendor.wait(&chart("4", 8080, 1, "true"), &data).0);
-    assert!(vendor.wait(&chart("5", 8080, 0, "true"), &data).0);
+    let (has_succeeded, output) = vendor.wait(&chart("5", 8080, 0, "true"), &data);
+    assert!(has_succeeded, "{output}");
+    site.until(job, &|job| job["metadata"]["deletionTimestamp"].is_string()).await;
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    assert_eq!(site.get(RELEASE).await["status"]["unready"], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bundle_without_a_version_fails_for_a_failed_job_that_would_delete_itself() {
+    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
+    let (site, data) = (Site(cluster.client().await), cluster.data_dir());
+    let apply = |script: &str| {
+        let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
+        job["spec"]["ttlSecondsAfterFinished"] = 0.into();
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": [claim("data"), job]});
+        std::fs::write(vendor.path("app.json"), list.to_string()).unwrap();
+        let file = format!("{script}.bundle");
+        vendor.ok(&["make", &file, "app.json", "--name=shop", "--namespace=shop", "--key=key.pem"]);
+        vendor.wait(&file, &data)
+    };
+    let job = "/apis/batch/v1/namespaces/shop/jobs/migrate";
+    let (has_succeeded, output) = apply("false");
+    assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
+    assert_eq!(site.get(job).await["status"]["failed"], 1);
+    let (has_succeeded, output) = apply("true");
+    assert!(has_succeeded, "{output}");
+    site.until(job, &Value::is_null).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -362,10 +362,8 @@ impl<'a> Worker<'a> {
         if let Some(hooks) = &next.hooks {
             return Box::pin(self.run_hooks(next, hooks, &rendering)).await;
         }
-        if !is_direct {
-            // A Job that fails must be there for the verdict. It gets its time to live afterwards.
-            rendering.objects.iter_mut().for_each(|object| drop(sampan_manifests::remove_ttl(object)));
-        }
+        // A Job that fails must be there for the verdict. It gets its time to live afterwards.
+        rendering.objects.iter_mut().for_each(|object| drop(sampan_manifests::remove_ttl(object)));
         if !is_direct && status.fallback().is_some() {
             Box::pin(release.withhold_policies(&mut rendering.objects)).await?;
         }
@@ -407,7 +405,7 @@ impl<'a> Worker<'a> {
         Ok(rendering)
     }
 
-    /// Lets the Jobs of a successful update delete themselves, and records what its user should know.
+    /// Records what the user of a successful update should know, and lets its Jobs delete themselves.
     async fn conclude(
         &self,
         status: &Status,
@@ -415,11 +413,6 @@ impl<'a> Worker<'a> {
         rendering: &Rendering,
     ) -> Result<(), ReleaseError> {
         let release = self.release;
-        for job in rendering.objects.iter().filter(|object| sampan_manifests::has_ttl(object)) {
-            if let Some(ttl) = sampan_manifests::remove_ttl(&mut job.clone()) {
-                release.applier.set_ttl(&release.applier.target(job).await?, &ttl).await?;
-            }
-        }
         if let Some(previous) = status.fallback() {
             let left = release.left_claims(&release.render(previous).await?, rendering).await?;
             release.remark(revision, "ClaimKept", left).await?;
@@ -427,7 +420,14 @@ impl<'a> Worker<'a> {
         let findings =
             release.inspect(&release.readiness_targets(Some(revision)).await?, Depth::Connections).await?;
         let warnings = findings.broken().map(|(.., message)| format!("Warning: {message}"));
-        release.remark(revision, "WillNotWork", warnings.collect()).await
+        release.remark(revision, "WillNotWork", warnings.collect()).await?;
+        // This comes last, because a Service that selects a Job's pods would seem to lead nowhere once they are gone.
+        for job in rendering.objects.iter().filter(|object| sampan_manifests::has_ttl(object)) {
+            if let Some(ttl) = sampan_manifests::remove_ttl(&mut job.clone()) {
+                release.applier.set_ttl(&release.applier.target(job).await?, &ttl).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Records what is true of the revision that runs after an update, before the update ends and the status shows it.
