@@ -411,6 +411,10 @@ impl ImageService for FakeImages {
         if name.contains("stalled") {
             std::future::pending::<()>().await;
         }
+        // Such a pull ends when the test adds the image.
+        while name.contains("held") && !self.pulled.lock().iter().any(|pulled| pulled == name) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
         self.pulled.lock().push(name.into());
         Ok(info(name))
     }

@@ -40,8 +40,15 @@ pub struct StartRequest<'a> {
     pub target_container: Option<&'a ContainerId>,
 }
 
-/// Starts a container. `cancel` cancels the start until the container is created.
-pub async fn start(context: &Context, start: StartRequest<'_>, cancel: &CancellationToken) -> StartOutcome {
+/// Starts a container. `cancel` cancels the start until the container is created. `newest` returns the newest container of
+/// this name that the kubelet knows.
+pub async fn start(
+    context: &Context,
+    start: StartRequest<'_>,
+    cancel: &CancellationToken,
+    newest: &(dyn Fn() -> Option<ContainerId> + Sync),
+) -> StartOutcome {
+    let predecessor = newest();
     let image = tokio::select! {
         biased;
         () = cancel.cancelled() => return StartOutcome::Cancelled,
@@ -83,6 +90,11 @@ pub async fn start(context: &Context, start: StartRequest<'_>, cancel: &Cancella
         Err(RuntimeError::Config { why }) => return fail(context, start, FailureKind::Config, why, None),
         Err(error) => return fail(context, start, FailureKind::Create, chain(&error), None),
     };
+    // A runtime that was late may have reported a container of an earlier run meanwhile, which may have ended the pod.
+    if newest().is_some_and(|newest| newest != id && Some(&newest) != predecessor.as_ref()) {
+        runtime.remove_container(&id).await.ok();
+        return StartOutcome::Cancelled;
+    }
     record_event(context, start, EventType::Normal, "Created", "Container created");
     let Some(started) = with_cancel_timeout(runtime.start_container(&id), cancel).await else {
         runtime.remove_container(&id).await.ok();

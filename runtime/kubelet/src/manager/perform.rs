@@ -197,7 +197,8 @@ impl Manager {
                     volumes: &mounted,
                     target_container,
                 };
-                start::start(&self.context, wanted, &cancel).await
+                let newest = || slot.record(&name, false).map(|record| record.id);
+                start::start(&self.context, wanted, &cancel, &newest).await
             }
             _ => StartOutcome::Cancelled,
         };

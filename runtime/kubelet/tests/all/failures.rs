@@ -70,6 +70,31 @@ async fn when_the_runtime_is_back_pods_start_from_its_images_unless_they_have_co
 }
 
 #[tokio::test]
+async fn a_start_is_given_up_when_an_unseen_container_has_failed_its_pod() {
+    const IMAGE: &str = "absent-held:1";
+    let node = TestNode::start().await;
+    node.pod("other", with_image("there:1", "Never"));
+    node.phase("other", "Running").await;
+    let mut config = node.runtime.newest("a").unwrap().config;
+    config.image = IMAGE.into();
+    let mut spec = with_image(IMAGE, "IfNotPresent");
+    spec["restartPolicy"] = json!("Never");
+    node.pod("job", spec);
+    node.event("job", "Pulling").await;
+
+    let sandbox = node.runtime.sandboxes().into_iter().find(|one| one.status.pod.name == "job").unwrap();
+    let unseen = node.runtime.create_container(&sandbox.status.id, config).await.unwrap();
+    node.runtime.end(&unseen, 143, "Error");
+    node.phase("job", "Failed").await;
+    node.images.pulled.lock().push(IMAGE.into());
+    node.event("job", "Pulled").await;
+
+    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    let containers = node.runtime.containers();
+    assert!(containers.iter().all(|one| one.status.pod.name != "job" || one.status.id == unseen));
+}
+
+#[tokio::test]
 async fn without_a_registry_the_local_image_is_used() {
     let node = TestNode::start().await;
     node.pod("p", with_image("silent:1", "Always"));
