@@ -205,7 +205,10 @@ async fn a_bundle_without_a_version_fails_for_a_failed_job_that_would_delete_its
     let job = "/apis/batch/v1/namespaces/shop/jobs/migrate";
     let (has_succeeded, output) = apply("false");
     assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
-    assert_eq!(site.get(job).await["status"]["failed"], 1);
+    // The Job goes, so that the next bundle runs it again, but the failure stays.
+    site.until(job, &Value::is_null).await;
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    assert_eq!(site.get(RELEASE).await["status"]["phase"], "Failed");
     let (has_succeeded, output) = apply("true");
     assert!(has_succeeded, "{output}");
     site.until(job, &Value::is_null).await;

@@ -48,6 +48,7 @@ use crate::records;
 use crate::scope::Lane;
 use crate::serving::Depth;
 use crate::state::{Desired, Naming, PendingEvent, Report, Revision, Status, Step, Update};
+use crate::workloads::is;
 
 /// Preparation and dry run are repeated before the switch if they are older than this.
 const MAX_CHECK_AGE: Duration = Duration::from_secs(60);
@@ -327,12 +328,15 @@ impl<'a> Worker<'a> {
             Step::Waiting => return Box::pin(self.wait(status, next, pause)).await,
             Step::Applying => return Box::pin(self.apply(status, next)).await,
             Step::Verifying => {
-                return match &next.hooks {
-                    Some(hooks) => {
-                        Box::pin(self.run_hooks(next, hooks, &release.render(revision).await?)).await
-                    }
-                    None => Box::pin(self.watch(revision, next)).await,
-                };
+                if let Some(hooks) = &next.hooks {
+                    return Box::pin(self.run_hooks(next, hooks, &release.render(revision).await?)).await;
+                }
+                let report = Box::pin(self.watch(revision, next)).await?;
+                // No rollback removes the Jobs of such a bundle, and the next one must run a failed Job again.
+                if matches!(report, Report::Failed(_)) && status.is_direct(&revision.bundle) {
+                    Box::pin(release.expire_finished_jobs(revision)).await?;
+                }
+                return Ok(report);
             }
             Step::Pruning => {
                 let rendering = Box::pin(self.prune(status, revision)).await?;
@@ -533,6 +537,19 @@ impl Release {
             messages.iter().flat_map(|message| status.remark(about, reason, message.clone())).collect()
         };
         self.update(&mut record).await.map(drop)
+    }
+
+    /// Gives a revision's finished Jobs their time to live.
+    async fn expire_finished_jobs(&self, revision: &Revision) -> Result<(), ReleaseError> {
+        for mut job in self.render(revision).await?.objects {
+            let Some(ttl) = sampan_manifests::remove_ttl(&mut job) else { continue };
+            let target = self.applier.target(&job).await?;
+            let Some(live) = self.applier.get(&target).await? else { continue };
+            if is(&live, "Complete") || is(&live, "Failed") {
+                self.applier.set_ttl(&target, &ttl).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Why a Job of an update has failed, also if it was deleted since.
