@@ -30,7 +30,10 @@ export async function secrets({ page, dialog, step, screenshot, sees, open, show
     await eventually(async () => assert((await field.inputValue()).includes(`password: ${btoa(PLAIN.password)}`)));
     await tab("About").click();
     await field.waitFor({ state: "detached" });
+    // The tab shows its earlier text until it has reloaded, which must not fetch the next step's change.
+    const reloaded = page.waitForResponse((response) => response.url().includes("secrets/login") && /yaml/.test(response.request().headers().accept ?? ""));
     await tab("YAML").click();
+    await reloaded;
     await eventually(async () => assert.equal(await field.inputValue(), masked));
   });
   await step("secret-edited-behind-masks", async () => {
