@@ -483,7 +483,14 @@ impl Status {
             (Step::RollingBack, Report::Done) => next.begin(Step::Restoring, None, now),
             (Step::Pruning, Report::Done) => {
                 self.succeed(observed, now);
-                return PendingEvent::normal("Ready", format!("{name} is ready"));
+                // An update also succeeds while a workload is not ready through no fault of the release.
+                return match &self.unready {
+                    None => PendingEvent::normal("Ready", format!("{name} is ready")),
+                    Some(why) => PendingEvent::warning(
+                        "NotReady",
+                        format!("{name} is installed, but not ready: {why}"),
+                    ),
+                };
             }
             (Step::Restoring, Report::Done) => {
                 self.next = None;

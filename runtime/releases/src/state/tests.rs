@@ -81,6 +81,16 @@ fn an_update_switches_after_all_checks_and_prunes_last() {
 }
 
 #[test]
+fn an_update_that_leaves_a_workload_broken_ends_with_a_warning() {
+    let mut status = running("1");
+    status.follow_readiness(Some("the Job has failed".to_owned()));
+    offer(&mut status, "2").unwrap();
+    let (_, events) = run(&mut status, "", None);
+    assert_eq!(events, ["Preparing", "Applying", "NotReady"]);
+    assert_eq!((version(&status), status.phase.as_str()), (Some("2"), "NotReady"));
+}
+
+#[test]
 fn a_release_that_fails_after_the_switch_is_rolled_back_and_not_tried_again() {
     for step in [Step::Applying, Step::Verifying] {
         let mut status = running("1");
