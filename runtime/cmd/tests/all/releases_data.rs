@@ -190,28 +190,43 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bundle_without_a_version_fails_for_a_failed_job_that_would_delete_itself() {
-    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
-    let (site, data) = (Site(cluster.client().await), cluster.data_dir());
-    let apply = |script: &str| {
-        let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
-        job["spec"]["ttlSecondsAfterFinished"] = 0.into();
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": [claim("data"), job]});
-        std::fs::write(vendor.path("app.json"), list.to_string()).unwrap();
-        let file = format!("{script}.bundle");
-        vendor.ok(&["make", &file, "app.json", "--name=shop", "--namespace=shop", "--key=key.pem"]);
-        vendor.wait(&file, &data)
-    };
-    let job = "/apis/batch/v1/namespaces/shop/jobs/migrate";
-    let (has_succeeded, output) = apply("false");
-    assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
-    // The Job goes, so that the next bundle runs it again, but the failure stays.
-    site.until(job, &Value::is_null).await;
-    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-    assert_eq!(site.get(RELEASE).await["status"]["phase"], "Failed");
-    let (has_succeeded, output) = apply("true");
-    assert!(has_succeeded, "{output}");
-    site.until(job, &Value::is_null).await;
+async fn a_failed_job_that_would_delete_itself_stays_until_the_next_update_runs_it_again() {
+    for has_version in [false, true] {
+        let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
+        let (site, data) = (Site(cluster.client().await), cluster.data_dir());
+        if has_version {
+            site.configure(json!({"minReady": "0s", "probation": "0s"})).await;
+        }
+        let apply = |number: u32| {
+            // The Job is the same in each bundle, and succeeds once the claim has a certain file.
+            let script = "echo run >>/data/log; test -e /data/repaired";
+            let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
+            job["spec"]["ttlSecondsAfterFinished"] = 0.into();
+            let settings =
+                object("v1", "ConfigMap", "settings", json!({"data": {"number": number.to_string()}}));
+            let list = json!({"apiVersion": "v1", "kind": "List", "items": [claim("data"), settings, job]});
+            std::fs::write(vendor.path("app.json"), list.to_string()).unwrap();
+            let (file, version) = (format!("{number}.bundle"), format!("--version={number}"));
+            let mut arguments =
+                vec!["make", &file, "app.json", "--name=shop", "--namespace=shop", "--key=key.pem"];
+            arguments.extend(has_version.then_some(version.as_str()));
+            vendor.ok(&arguments);
+            vendor.wait(&file, &data)
+        };
+        let job = "/apis/batch/v1/namespaces/shop/jobs/migrate";
+        let (has_succeeded, output) = apply(1);
+        assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        assert_eq!(site.get(job).await["status"]["failed"], 1);
+        assert_eq!(site.get(RELEASE).await["status"]["phase"], "Failed");
+
+        let claim = directory(&site, "data").await;
+        std::fs::write(claim.join("repaired"), "").unwrap();
+        let (has_succeeded, output) = apply(2);
+        assert!(has_succeeded, "{output}");
+        assert_eq!(std::fs::read_to_string(claim.join("log")).unwrap(), "run\nrun\n");
+        site.until(job, &Value::is_null).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

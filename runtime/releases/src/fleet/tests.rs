@@ -26,6 +26,8 @@ struct Cluster {
     /// The sites whose downloads do not end.
     stalled: &'static str,
     now: Timestamp,
+    /// The reasons of the events that the decisions have had.
+    events: Vec<&'static str>,
 }
 
 fn stored(status: &mut Status) {
@@ -45,6 +47,7 @@ impl Cluster {
             broken: "",
             stalled: "",
             now: NOW,
+            events: Vec::new(),
         };
         names.chars().for_each(|name| cluster.plug(&name.to_string(), true));
         cluster
@@ -92,7 +95,8 @@ impl Cluster {
         let selection = Selection::of(&self.spec).unwrap();
         let observed =
             Observed { release: "shop", spec: &self.spec, selection: &selection, sites: &self.sites };
-        decide(&mut self.status, &observed, self.now);
+        let events = decide(&mut self.status, &observed, self.now);
+        self.events.extend(events.iter().map(|event| event.reason));
         stored(&mut self.status);
         let mut switched = String::new();
         for (name, state) in self.sites.iter().filter(|(_, state)| observed.can_work_on(state)) {
@@ -170,6 +174,16 @@ impl Cluster {
     fn says(&self, phase: &str, part: &str) {
         assert!(self.status.phase == phase && self.status.message.contains(part), "{:#?}", self.status);
     }
+}
+
+#[test]
+fn a_rollout_ends_with_a_warning_if_a_site_stays_unready() {
+    let mut cluster = Cluster::running("abc");
+    assert_eq!(cluster.events.last(), Some(&"Ready"));
+    cluster.statuses.get_mut("b").unwrap().follow_readiness(Some("the Job has failed".to_owned()));
+    cluster.release("2");
+    cluster.says("NotReady", "version 2 runs at");
+    assert_eq!(cluster.events.last(), Some(&"NotReady"));
 }
 
 #[test]

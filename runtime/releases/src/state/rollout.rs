@@ -205,10 +205,16 @@ impl Status {
                 }
                 rollout.replaced.clear();
                 rollout.is_running = false;
+                let is_ready = rollout.sites.not_ready == 0;
                 self.take_available(&target);
                 self.make_current(&target);
                 self.next = None;
-                PendingEvent::normal("Ready", format!("version {version} has passed all waves"))
+                let message = format!("version {version} has passed all waves");
+                if is_ready {
+                    PendingEvent::normal("Ready", message)
+                } else {
+                    PendingEvent::warning("NotReady", format!("{message}, but not all sites are ready"))
+                }
             }
             Verdict::Stopped(why) if !was_stopped => {
                 if self.next.is_none() {

@@ -11,6 +11,7 @@ mod hooks;
 mod images;
 mod inputs;
 mod installed;
+mod jobs;
 mod monitor;
 mod nodes;
 mod objects;
@@ -48,7 +49,6 @@ use crate::records;
 use crate::scope::Lane;
 use crate::serving::Depth;
 use crate::state::{Desired, Naming, PendingEvent, Report, Revision, Status, Step, Update};
-use crate::workloads::is;
 
 /// Preparation and dry run are repeated before the switch if they are older than this.
 const MAX_CHECK_AGE: Duration = Duration::from_secs(60);
@@ -332,9 +332,10 @@ impl<'a> Worker<'a> {
                     return Box::pin(self.run_hooks(next, hooks, &release.render(revision).await?)).await;
                 }
                 let report = Box::pin(self.watch(revision, next)).await?;
-                // No rollback removes the Jobs of such a bundle, and the next one must run a failed Job again.
+                // No rollback removes the Jobs of such a bundle, and the next one must run them again.
                 if matches!(report, Report::Failed(_)) && status.is_direct(&revision.bundle) {
-                    Box::pin(release.expire_finished_jobs(revision)).await?;
+                    let rendering = release.render(revision).await?;
+                    Box::pin(release.expire_complete_jobs(&rendering.objects)).await?;
                 }
                 return Ok(report);
             }
@@ -366,6 +367,7 @@ impl<'a> Worker<'a> {
         if let Some(hooks) = &next.hooks {
             return Box::pin(self.run_hooks(next, hooks, &rendering)).await;
         }
+        Box::pin(release.delete_failed_jobs(&rendering.objects, next.since)).await?;
         // A Job that fails must be there for the verdict. It gets its time to live afterwards.
         rendering.objects.iter_mut().for_each(|object| drop(sampan_manifests::remove_ttl(object)));
         if !is_direct && status.fallback().is_some() {
@@ -426,10 +428,8 @@ impl<'a> Worker<'a> {
         let warnings = findings.broken().map(|(.., message)| format!("Warning: {message}"));
         release.remark(revision, "WillNotWork", warnings.collect()).await?;
         // This comes last, because a Service that selects a Job's pods would seem to lead nowhere once they are gone.
-        for job in rendering.objects.iter().filter(|object| sampan_manifests::has_ttl(object)) {
-            if let Some(ttl) = sampan_manifests::remove_ttl(&mut job.clone()) {
-                release.applier.set_ttl(&release.applier.target(job).await?, &ttl).await?;
-            }
+        for (job, ttl) in release.jobs_with_ttl(&rendering.objects).await? {
+            release.applier.set_ttl(&job, &ttl).await?;
         }
         Ok(())
     }
@@ -537,19 +537,6 @@ impl Release {
             messages.iter().flat_map(|message| status.remark(about, reason, message.clone())).collect()
         };
         self.update(&mut record).await.map(drop)
-    }
-
-    /// Gives a revision's finished Jobs their time to live.
-    async fn expire_finished_jobs(&self, revision: &Revision) -> Result<(), ReleaseError> {
-        for mut job in self.render(revision).await?.objects {
-            let Some(ttl) = sampan_manifests::remove_ttl(&mut job) else { continue };
-            let target = self.applier.target(&job).await?;
-            let Some(live) = self.applier.get(&target).await? else { continue };
-            if is(&live, "Complete") || is(&live, "Failed") {
-                self.applier.set_ttl(&target, &ttl).await?;
-            }
-        }
-        Ok(())
     }
 
     /// Why a Job of an update has failed, also if it was deleted since.

@@ -122,6 +122,10 @@ impl Release {
                 exempt.insert(exempt_name(target));
             }
         }
+        // A Job with a time to live belongs to each update, and its failure would be forgotten with it.
+        for (job, _) in self.jobs_with_ttl(objects).await? {
+            exempt.remove(&exempt_name(&job));
+        }
         // Objects that the release takes over count like those of the running version. A first release that has failed is
         // no baseline for itself.
         let is_retry = status.is_repeat() && status.last_update_failed;
