@@ -190,18 +190,23 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_job_that_would_delete_itself_stays_until_the_next_update_runs_it_again() {
-    for has_version in [false, true] {
+async fn a_failed_job_stays_until_the_next_update_runs_it_again() {
+    for (has_version, has_ttl) in [(false, true), (true, true), (true, false)] {
         let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
         let (site, data) = (Site(cluster.client().await), cluster.data_dir());
         if has_version {
             site.configure(json!({"minReady": "0s", "probation": "0s"})).await;
         }
         let apply = |number: u32| {
-            // The Job is the same in each bundle, and succeeds once the claim has a certain file.
-            let script = "echo run >>/data/log; test -e /data/repaired";
+            // The Job is the same in each bundle, and succeeds in its third run.
+            let script = "test -e /data/2 && exit 0; test -e /data/1 && echo >/data/2; echo >/data/1; exit 1";
             let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
-            job["spec"]["ttlSecondsAfterFinished"] = 0.into();
+            if has_ttl {
+                job["spec"]["ttlSecondsAfterFinished"] = 0.into();
+            } else {
+                job["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
+                    json!([{"configMapRef": {"name": "settings"}}]);
+            }
             let settings =
                 object("v1", "ConfigMap", "settings", json!({"data": {"number": number.to_string()}}));
             let list = json!({"apiVersion": "v1", "kind": "List", "items": [claim("data"), settings, job]});
@@ -214,18 +219,23 @@ async fn a_failed_job_that_would_delete_itself_stays_until_the_next_update_runs_
             vendor.wait(&file, &data)
         };
         let job = "/apis/batch/v1/namespaces/shop/jobs/migrate";
-        let (has_succeeded, output) = apply(1);
-        assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
-        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-        assert_eq!(site.get(job).await["status"]["failed"], 1);
-        assert_eq!(site.get(RELEASE).await["status"]["phase"], "Failed");
-
-        let claim = directory(&site, "data").await;
-        std::fs::write(claim.join("repaired"), "").unwrap();
-        let (has_succeeded, output) = apply(2);
+        for number in [1, 2] {
+            let (has_succeeded, output) = apply(number);
+            assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            assert_eq!(site.get(job).await["status"]["failed"], 1);
+            let status = site.get(RELEASE).await["status"].take();
+            assert_eq!(
+                status["phase"],
+                if has_version && number == 2 { "RolledBack" } else { "Failed" },
+                "{status:#}"
+            );
+        }
+        let (has_succeeded, output) = apply(3);
         assert!(has_succeeded, "{output}");
-        assert_eq!(std::fs::read_to_string(claim.join("log")).unwrap(), "run\nrun\n");
-        site.until(job, &Value::is_null).await;
+        if has_ttl {
+            site.until(job, &Value::is_null).await;
+        }
     }
 }
 

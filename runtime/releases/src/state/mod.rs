@@ -251,6 +251,11 @@ impl Status {
         self.current.as_ref().filter(|current| !current.is_same(next))
     }
 
+    /// Whether a revision has failed, and has not got ready since.
+    pub(crate) fn has_failed(&self, revision: &Revision) -> bool {
+        self.failed.iter().any(|failure| failure.concerns(revision))
+    }
+
     /// Whether the update in progress applies the running release again.
     pub(crate) fn is_repeat(&self) -> bool {
         self.current.is_some() && self.next.is_some() && self.fallback().is_none()
@@ -444,6 +449,7 @@ impl Status {
                     snapshot: next.snapshot,
                     post_hooks: next.post_hooks,
                     exempt: next.exempt,
+                    rerun_jobs: next.rerun_jobs,
                     baseline: next.baseline,
                     is_recovery: next.is_recovery,
                     ..

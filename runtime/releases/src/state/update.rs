@@ -47,6 +47,9 @@ pub(crate) struct Update {
     /// The objects that were broken before the switch, and that it does not touch.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) exempt: BTreeSet<String>,
+    /// The UIDs of the Jobs that had failed before the switch, and that run again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) rerun_jobs: BTreeSet<String>,
     /// How long the workloads or the hook of this step have been watched.
     #[serde(default)]
     pub(crate) clock: Clock,
@@ -115,6 +118,7 @@ pub(crate) struct Switch {
     pub(crate) pre_hooks: Option<HookEvent>,
     pub(crate) post_hooks: Option<HookEvent>,
     pub(crate) exempt: BTreeSet<String>,
+    pub(crate) rerun_jobs: BTreeSet<String>,
     pub(crate) baseline: Baseline,
     pub(crate) is_recovery: bool,
     /// The copy to make before anything else.
@@ -169,6 +173,7 @@ impl Update {
             post_hooks: None,
             hooks: None,
             exempt: BTreeSet::new(),
+            rerun_jobs: BTreeSet::new(),
             clock: Clock::default(),
             has_leftovers: false,
             was_prepared: false,

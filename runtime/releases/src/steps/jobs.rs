@@ -1,32 +1,78 @@
-//! Jobs with a time to live. Such a Job is applied without it, and gets it when it is complete. A failed one stays until a
-//! rollback or the next update, because the release would be ready once the Job has deleted itself.
+//! The Jobs of a release. One with a time to live is applied without it, and gets it when it is complete, because a Job
+//! that has deleted itself counts as ready. A failed Job runs again in the next update whose verdict depends on it.
 
-use jiff::Timestamp;
+use std::collections::BTreeSet;
+
 use sampan_manifests::Target;
 use serde_json::Value;
 
+use super::objects::targets;
+use super::probe::exempt_name;
 use crate::api::Release;
 use crate::error::ReleaseError;
 use crate::workloads::{is, text};
 
+pub(super) fn is_job(object: &Value) -> bool {
+    (text(object, "/apiVersion"), text(object, "/kind")) == ("batch/v1", "Job")
+}
+
+/// Whether a Job has failed, or pauses after a failed attempt. Its next attempt may come too late for a verdict.
+fn needs_new_run(job: &Value) -> bool {
+    let count = |pointer| job.pointer(pointer).and_then(Value::as_u64).unwrap_or_default();
+    let is_backing_off = count("/status/failed") > 0 && count("/status/active") == 0;
+    let has_failed = is(job, "Failed") || is(job, "FailureTarget");
+    let has_succeeded = is(job, "Complete") || is(job, "SuccessCriteriaMet");
+    has_failed || (is_backing_off && !has_succeeded && !is(job, "Suspended"))
+}
+
 impl Release {
-    /// The Jobs among these objects that have a time to live, each with its value.
-    pub(super) async fn jobs_with_ttl(
+    /// The Jobs among these objects that exist.
+    async fn live_jobs(&self, objects: &[Value]) -> Result<Vec<(Target, Value)>, ReleaseError> {
+        let jobs: Vec<&Value> = objects.iter().filter(|object| is_job(object)).collect();
+        let mut found = Vec::new();
+        for target in targets(&self.applier, jobs).await? {
+            let live = self.applier.get(&target).await?;
+            found.extend(live.map(|live| (target, live)));
+        }
+        Ok(found)
+    }
+
+    /// The UIDs of the Jobs among these objects that must run again, because they have failed and are not exempt.
+    pub(super) async fn jobs_to_rerun(
         &self,
         objects: &[Value],
-    ) -> Result<Vec<(Target, Value)>, ReleaseError> {
-        let mut jobs = Vec::new();
-        for job in objects.iter().filter(|object| sampan_manifests::has_ttl(object)) {
-            if let Some(ttl) = sampan_manifests::remove_ttl(&mut job.clone()) {
-                jobs.push((self.applier.target(job).await?, ttl));
+        exempt: &BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, ReleaseError> {
+        let mut uids = BTreeSet::new();
+        for (target, live) in self.live_jobs(objects).await? {
+            if needs_new_run(&live) && !exempt.contains(&exempt_name(&target)) {
+                uids.insert(text(&live, "/metadata/uid").to_owned());
             }
         }
-        Ok(jobs)
+        Ok(uids)
+    }
+
+    /// Deletes the Jobs with these UIDs, so that they run again when they are applied. A repetition of the step leaves
+    /// their successors alone.
+    pub(super) async fn delete_jobs(
+        &self,
+        objects: &[Value],
+        uids: &BTreeSet<String>,
+    ) -> Result<(), ReleaseError> {
+        for (target, live) in self.live_jobs(objects).await? {
+            // The Job may have begun another attempt while the hooks ran.
+            if uids.contains(text(&live, "/metadata/uid")) && needs_new_run(&live) {
+                self.applier.delete(&target).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Gives the complete Jobs among these objects their time to live.
     pub(super) async fn expire_complete_jobs(&self, objects: &[Value]) -> Result<(), ReleaseError> {
-        for (target, ttl) in self.jobs_with_ttl(objects).await? {
+        for job in objects.iter().filter(|object| is_job(object)) {
+            let Some(ttl) = sampan_manifests::remove_ttl(&mut job.clone()) else { continue };
+            let target = self.applier.target(job).await?;
             let live = self.applier.get(&target).await?;
             if live.is_some_and(|live| is(&live, "Complete")) {
                 self.applier.set_ttl(&target, &ttl).await?;
@@ -34,21 +80,29 @@ impl Release {
         }
         Ok(())
     }
+}
 
-    /// Deletes the failed Jobs with a time to live among these objects, so that they run again when they are applied.
-    /// A Job that was created after `since` belongs to an earlier attempt at the same step, and stays for the verdict.
-    pub(super) async fn delete_failed_jobs(
-        &self,
-        objects: &[Value],
-        since: Timestamp,
-    ) -> Result<(), ReleaseError> {
-        for (target, _) in self.jobs_with_ttl(objects).await? {
-            let Some(live) = self.applier.get(&target).await? else { continue };
-            let created = sampan_api::time::parse(text(&live, "/metadata/creationTimestamp"));
-            if is(&live, "Failed") && created.is_some_and(|created| created <= since) {
-                self.applier.delete(&target).await?;
-            }
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_job_runs_again_only_if_it_has_failed_and_no_attempt_is_worth_waiting_for() {
+        for (failed, active, condition, expected) in [
+            (1, 0, "Failed", true),
+            (0, 1, "FailureTarget", true),
+            (3, 0, "", true),
+            (3, 1, "", false),
+            (0, 0, "", false),
+            (1, 0, "Complete", false),
+            (1, 0, "SuccessCriteriaMet", false),
+            (1, 0, "Suspended", false),
+        ] {
+            let conditions = json!([{"type": condition, "status": "True"}]);
+            let job = json!({"status": {"failed": failed, "active": active, "conditions": conditions}});
+            assert_eq!(needs_new_run(&job), expected, "{job}");
         }
-        Ok(())
     }
 }

@@ -367,7 +367,7 @@ impl<'a> Worker<'a> {
         if let Some(hooks) = &next.hooks {
             return Box::pin(self.run_hooks(next, hooks, &rendering)).await;
         }
-        Box::pin(release.delete_failed_jobs(&rendering.objects, next.since)).await?;
+        Box::pin(release.delete_jobs(&rendering.objects, &next.rerun_jobs)).await?;
         // A Job that fails must be there for the verdict. It gets its time to live afterwards.
         rendering.objects.iter_mut().for_each(|object| drop(sampan_manifests::remove_ttl(object)));
         if !is_direct && status.fallback().is_some() {
@@ -428,10 +428,7 @@ impl<'a> Worker<'a> {
         let warnings = findings.broken().map(|(.., message)| format!("Warning: {message}"));
         release.remark(revision, "WillNotWork", warnings.collect()).await?;
         // This comes last, because a Service that selects a Job's pods would seem to lead nowhere once they are gone.
-        for (job, ttl) in release.jobs_with_ttl(&rendering.objects).await? {
-            release.applier.set_ttl(&job, &ttl).await?;
-        }
-        Ok(())
+        release.expire_complete_jobs(&rendering.objects).await
     }
 
     /// Records what is true of the revision that runs after an update, before the update ends and the status shows it.
@@ -457,7 +454,10 @@ impl<'a> Worker<'a> {
     async fn watch(&mut self, revision: &Revision, next: &Update) -> Result<Report, Report> {
         let release = self.release;
         if self.targets.is_none() {
-            self.targets = Some(release.readiness_targets(Some(revision)).await?);
+            let mut targets = release.readiness_targets(Some(revision)).await?;
+            // A rollback runs no Job again, so a failed one would only delay it.
+            targets.retain(|target| next.step != Step::Restoring || !target.is("batch", "Job"));
+            self.targets = Some(targets);
         }
         if !self.are_images_distributed {
             // Nodes may have joined since the preparation.

@@ -10,6 +10,7 @@ use sampan_manifests::{
 };
 use serde_json::{Map, Value, json};
 
+use super::jobs::is_job;
 use super::probe::affects_readiness;
 use crate::api::{Release, optional};
 use crate::error::ReleaseError;
@@ -227,8 +228,6 @@ impl Release {
     ) -> Result<(), ReleaseError> {
         // The additions go first: a webhook among them might refuse the rest.
         self.prune(&previous, snapshot, requested).await?;
-        let is_job =
-            |object: &Value| (text(object, "/apiVersion"), text(object, "/kind")) == ("batch/v1", "Job");
         let (jobs, objects): (Vec<_>, Vec<_>) =
             std::mem::take(&mut previous.objects).into_iter().partition(is_job);
         let snapshot: Vec<_> = snapshot.iter().filter(|object| !is_job(object)).cloned().collect();

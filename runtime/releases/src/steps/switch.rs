@@ -11,6 +11,7 @@ use sampan_readiness::references::refers_to;
 use serde_json::Value;
 
 use super::installed::Trace;
+use super::jobs::is_job;
 use super::objects::targets;
 use super::probe::{affects_readiness, exempt_name};
 use super::{MAX_CHECK_AGE, SITE_PAUSE, Worker};
@@ -123,9 +124,11 @@ impl Release {
             }
         }
         // A Job with a time to live belongs to each update, and its failure would be forgotten with it.
-        for (job, _) in self.jobs_with_ttl(objects).await? {
+        let expiring = objects.iter().filter(|object| is_job(object) && sampan_manifests::has_ttl(object));
+        for job in targets(&self.applier, Vec::from_iter(expiring)).await? {
             exempt.remove(&exempt_name(&job));
         }
+        let rerun_jobs = Box::pin(self.jobs_to_rerun(objects, &exempt)).await?;
         // Objects that the release takes over count like those of the running version. A first release that has failed is
         // no baseline for itself.
         let is_retry = status.is_repeat() && status.last_update_failed;
@@ -146,6 +149,7 @@ text(secret, "/metadata/namespace"), text(secret, "/metadata/name"))));
             pre_hooks,
             post_hooks,
             exempt,
+            rerun_jobs,
             baseline,
             is_recovery: trace == Trace::Data,
             copy: None,
