@@ -61,7 +61,7 @@ impl Worker<'_> {
         {
             set.pointer_mut(WHEN_SCALED).into_iter().for_each(|policy| *policy = "Retain".into());
         }
-        // A version that has never got ready must not turn ready because its failed Job deletes itself.
+        // A version that has failed must not turn ready because its failed Job deletes itself.
         if status.fallback().is_some_and(|revision| status.has_failed(revision)) {
             previous.objects.iter_mut().for_each(|object| drop(sampan_manifests::remove_ttl(object)));
         }

@@ -11,7 +11,6 @@ use sampan_readiness::references::refers_to;
 use serde_json::Value;
 
 use super::installed::Trace;
-use super::jobs::is_job;
 use super::objects::targets;
 use super::probe::{affects_readiness, exempt_name};
 use super::{MAX_CHECK_AGE, SITE_PAUSE, Worker};
@@ -123,12 +122,11 @@ impl Release {
                 exempt.insert(exempt_name(target));
             }
         }
-        // A Job with a time to live belongs to each update, and its failure would be forgotten with it.
-        let expiring = objects.iter().filter(|object| is_job(object) && sampan_manifests::has_ttl(object));
-        for job in targets(&self.applier, Vec::from_iter(expiring)).await? {
+        let mut rerun_jobs = BTreeSet::new();
+        for (job, uid) in Box::pin(self.jobs_to_rerun(objects, &exempt)).await? {
             exempt.remove(&exempt_name(&job));
+            rerun_jobs.insert(uid);
         }
-        let rerun_jobs = Box::pin(self.jobs_to_rerun(objects, &exempt)).await?;
         // Objects that the release takes over count like those of the running version. A first release that has failed is
         // no baseline for itself.
         let is_retry = status.is_repeat() && status.last_update_failed;
