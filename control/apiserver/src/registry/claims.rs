@@ -84,12 +84,12 @@ impl Registry {
         refuse(write, name, &taken, draw)?;
         for claim in &taken {
             let Some((range, _)) = claim.key.rsplit_once('/') else { continue };
-            let request =
-                RangeRequest { keys_only: true, ..RangeRequest::prefix(storage_key(&format!("{range}/"))) };
+            let prefix = format!("{range}/");
+            let request = RangeRequest { keys_only: true, ..RangeRequest::prefix(storage_key(&prefix)) };
             let found = self.storage.range(request).await.map_err(|e| storage_status(&e))?;
             let keys =
                 found.kvs.iter().filter_map(|kv| std::str::from_utf8(&kv.key).ok()?.strip_prefix(ROOT));
-            draw.restart(keys.map(str::to_owned));
+            draw.set_taken(&prefix, keys.map(str::to_owned));
         }
         Ok(Put::Unlucky)
     }

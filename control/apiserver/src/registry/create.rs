@@ -190,6 +190,7 @@ impl Registry {
         old: Option<&Value>,
         draw: &mut Allocator,
     ) -> Result<(), Status> {
+        draw.begin_attempt();
         self.strategy.allocate(object, old, draw).map_err(|error| Status::internal(error.to_string()))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sampan_store::{RangeRequest, Storage};
+use sampan_store::{Op, RangeRequest, Storage, Txn};
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, cluster, cluster_with};
@@ -138,6 +138,33 @@ async fn several_servers_never_give_an_address_twice_and_use_up_the_range() {
     assert!(text.contains("failed to allocate a serviceIP: range is full"), "{text}");
     c.delete(&format!("{SERVICES}/s7"), &Value::Null).await.expect(200);
     other.post(SERVICES, &service("more", &json!({}))).await.expect(201);
+}
+
+#[tokio::test]
+async fn the_last_address_is_still_free_after_a_conflict_over_a_node_port() {
+    // The range has two addresses, and the first service takes one of them.
+    let c = small("10.0.0.0/30").await;
+    c.post(SERVICES, &service("first", &json!({}))).await.expect(201);
+    let external = json!({"type": "ExternalName", "externalName": "example.com"});
+    c.post(SERVICES, &service("changed", &external)).await.expect(201);
+    // Only the port 30000 is free, so nearly every first attempt fails for its port.
+    for port in 30001..=32767 {
+        let key = format!("/registry/ranges/nodeports/{port}");
+        let success = vec![Op::Put { key: key.into(), value: "{}".into() }];
+        c.storage.txn(Txn { compares: Vec::new(), success, failure: Vec::new() }).await.unwrap();
+    }
+    let node_port = json!({"type": "NodePort"});
+    // In half of the rounds, the first attempt has the free address.
+    for _ in 0..10 {
+        let made = c.post(SERVICES, &service("new", &node_port)).await.expect(201);
+        assert_eq!(made["spec"]["ports"][0]["nodePort"], 30000);
+        c.delete(&format!("{SERVICES}/new"), &Value::Null).await.expect(200);
+
+        let path = format!("{SERVICES}/changed");
+        let changed = c.put(&path, &service("changed", &node_port)).await.expect(200);
+        assert_eq!(changed["spec"]["clusterIP"], made["spec"]["clusterIP"]);
+        c.put(&path, &service("changed", &external)).await.expect(200);
+    }
 }
 
 #[tokio::test]

@@ -77,6 +77,9 @@ pub(super) fn allocate(
     for port in list(spec, "ports").iter().map(node_port).filter(|port| *port != 0) {
         allocator.reserve(port_key(port));
     }
+    if let Some(port) = int(spec, "healthCheckNodePort") {
+        allocator.reserve(port_key(port));
+    }
     if has_cluster_ip(spec) && text(spec, "clusterIP") != NONE {
         allocate_addresses(spec, ranges, allocator)?;
     }
@@ -253,6 +256,18 @@ mod tests {
         assert_eq!(port(0), port(1));
         assert_ne!(port(0), port(2));
         assert!((30000..=32767).contains(&port(2)));
+    }
+
+    #[test]
+    fn the_requested_port_for_health_checks_is_not_allocated() {
+        let mut allocator = Allocator::default();
+        // Only the first port is free.
+        let others = (1..PORTS).map(|number| port_key(i64::from(FIRST_PORT + number)));
+        allocator.set_taken("ranges/nodeports/", others);
+        let mut spec = json!({"type": "LoadBalancer", "clusterIP": "None", "externalTrafficPolicy": "Local",
+            "healthCheckNodePort": FIRST_PORT, "ports": [{"port": 80, "protocol": "TCP"}]});
+        let allocated = allocate(&mut spec, &ranges("10.0.0.0/16"), &mut allocator);
+        assert_eq!(allocated, Err(RangeFull::NodePorts));
     }
 
     #[test]

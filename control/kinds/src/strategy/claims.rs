@@ -34,11 +34,21 @@ pub struct Claim {
 /// Allocates values for one object, and tracks those that are known to be taken.
 #[derive(Debug, Default)]
 pub struct Allocator {
+    /// The values that were allocated in this attempt to write the object.
     allocated: BTreeSet<String>,
+    /// The values that the client requested in this attempt.
+    requested: BTreeSet<String>,
+    /// The values that the store had when their range was last listed.
     taken: BTreeSet<String>,
 }
 
 impl Allocator {
+    /// Begins an attempt to write the object. The previous attempt wrote nothing, so its values are free again.
+    pub fn begin_attempt(&mut self) {
+        self.allocated.clear();
+        self.requested.clear();
+    }
+
     /// Allocates one of `count` values that is not known to be taken, and returns its index; `key` maps an index to its
     /// storage key.
     pub fn pick(&mut self, count: u32, key: impl Fn(u32) -> String) -> Option<u32> {
@@ -47,16 +57,18 @@ impl Allocator {
         }
         let start = rand::rng().random_range(..count);
         let mut candidates = (start..count).chain(0..start);
-        let found = candidates.find(|number| !self.taken.contains(&key(*number)))?;
-        let key = key(found);
-        self.taken.insert(key.clone());
-        self.allocated.insert(key);
+        let found = candidates.find(|number| self.is_free(&key(*number)))?;
+        self.allocated.insert(key(found));
         Some(found)
+    }
+
+    fn is_free(&self, key: &str) -> bool {
+        !self.taken.contains(key) && !self.allocated.contains(key) && !self.requested.contains(key)
     }
 
     /// Records a value that the client requested, so that it is not allocated for the same object.
     pub fn reserve(&mut self, key: String) {
-        self.taken.insert(key);
+        self.requested.insert(key);
     }
 
     /// Whether this value was allocated, and not requested by the client.
@@ -64,10 +76,10 @@ impl Allocator {
         self.allocated.contains(key)
     }
 
-    /// Marks these values as taken, and discards the allocations so far, which have to be repeated.
-    pub fn restart(&mut self, taken: impl Iterator<Item = String>) {
+    /// Records which values of the range with this key prefix are taken. Those of an earlier list may be free by now.
+    pub fn set_taken(&mut self, prefix: &str, taken: impl Iterator<Item = String>) {
+        self.taken.retain(|key| !key.starts_with(prefix));
         self.taken.extend(taken);
-        self.allocated.clear();
     }
 }
 
@@ -84,5 +96,18 @@ mod tests {
         drawn.sort_unstable();
         assert_eq!(drawn, [0, 1, 2, 4]);
         assert_eq!(draw.pick(0, key), None);
+    }
+
+    #[test]
+    fn a_value_is_free_again_once_the_store_no_longer_lists_it() {
+        let address = |number: u32| format!("addresses/{number}");
+        let port = |number: u32| format!("ports/{number}");
+        let mut draw = Allocator::default();
+        draw.set_taken("ports/", [port(0)].into_iter());
+        draw.set_taken("addresses/", [address(0)].into_iter());
+        draw.set_taken("addresses/", [address(1)].into_iter());
+        assert_eq!(draw.pick(2, address), Some(0));
+        assert_eq!(draw.pick(2, address), None);
+        assert_eq!(draw.pick(1, port), None);
     }
 }
