@@ -1,5 +1,5 @@
-//! The Jobs of a release. One with a time to live is applied without it, and gets it when it is ready, because a Job
-//! that has deleted itself counts as ready. A failed Job runs again in the next update whose verdict depends on it.
+//! The Jobs of a release. One with a time to live is applied without it, and gets it when it is complete, because a
+//! Job that has deleted itself counts as ready. A failed Job runs again in the next update whose verdict depends on it.
 
 use std::collections::BTreeSet;
 
@@ -62,14 +62,14 @@ impl Release {
         Ok(())
     }
 
-    /// Gives the ready Jobs among these objects their time to live.
-    pub(super) async fn expire_ready_jobs(&self, objects: &[Value]) -> Result<(), ReleaseError> {
+    /// Gives the complete Jobs among these objects their time to live.
+    pub(super) async fn expire_complete_jobs(&self, objects: &[Value]) -> Result<(), ReleaseError> {
         for job in objects.iter().filter(|object| is_job(object)) {
             let Some(ttl) = sampan_manifests::remove_ttl(&mut job.clone()) else { continue };
             let target = self.applier.target(job).await?;
             let Some(live) = self.applier.get(&target).await? else { continue };
-            let is_suspended = live.pointer("/spec/suspend") == Some(&Value::Bool(true));
-            if is(&live, "Complete") || is_suspended {
+            // A suspended Job is ready too, but it can still fail after it has been resumed.
+            if is(&live, "Complete") {
                 self.applier.set_ttl(&target, &ttl).await?;
             }
         }

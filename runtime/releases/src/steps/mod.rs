@@ -335,7 +335,7 @@ impl<'a> Worker<'a> {
                 // No rollback removes the Jobs of such a bundle, and the next one must run them again.
                 if matches!(report, Report::Failed(_)) && status.is_direct(&revision.bundle) {
                     let rendering = release.render(revision).await?;
-                    Box::pin(release.expire_ready_jobs(&rendering.objects)).await?;
+                    Box::pin(release.expire_complete_jobs(&rendering.objects)).await?;
                 }
                 return Ok(report);
             }
@@ -428,7 +428,7 @@ impl<'a> Worker<'a> {
         let warnings = findings.broken().map(|(.., message)| format!("Warning: {message}"));
         release.remark(revision, "WillNotWork", warnings.collect()).await?;
         // This comes last, because a Service that selects a Job's pods would seem to lead nowhere once they are gone.
-        release.expire_ready_jobs(&rendering.objects).await
+        release.expire_complete_jobs(&rendering.objects).await
     }
 
     /// Records what is true of the revision that runs after an update, before the update ends and the status shows it.
