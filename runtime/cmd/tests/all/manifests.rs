@@ -278,6 +278,29 @@ async fn a_save_removes_a_secrets_key_and_the_stuck_job_of_a_cron_job_and_repeat
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dev_gives_a_finished_job_its_time_to_live_but_not_a_suspended_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("app.yaml");
+    let pod =
+        "{spec: {restartPolicy: Never, containers: [{name: c, image: sampan/toolbox, command: ['true']}]}}";
+    let job = |name: &str, is_suspended: bool| {
+        let spec = format!("{{suspend: {is_suspended}, ttlSecondsAfterFinished: 0, template: {pod}}}");
+        format!("{{apiVersion: batch/v1, kind: Job, metadata: {{name: {name}}}, spec: {spec}}}")
+    };
+    // The suspended Job comes first, so it would have its time to live before the other one is gone.
+    fs::write(&file, [job("later", true), job("once", false)].join("\n---\n")).unwrap();
+    let cluster = Cluster::start_with(&[file.to_str().unwrap()]).await;
+    cluster.said("job.batch/once created").await;
+    let jobs = Api::<Job>::default_namespaced(cluster.client().await);
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while jobs.get_opt("once").await.unwrap().is_some() {
+        assert!(Instant::now() < deadline, "the finished Job has not deleted itself");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert_eq!(jobs.get("later").await.unwrap().spec.unwrap().ttl_seconds_after_finished, None);
+}
+
 /// Prints a line in red, and traps if it has arguments.
 const TALKER: &str = r#"(module
     (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))

@@ -240,23 +240,27 @@ async fn a_failed_job_stays_until_the_next_update_runs_it_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_an_update_resumes_fails_that_update_despite_its_time_to_live() {
+async fn a_suspended_job_gets_no_time_to_live_and_fails_the_update_that_resumes_it() {
     let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());
     site.configure(json!({"minReady": "0s", "probation": "0s"})).await;
-    let chart = |version: &str, is_suspended: bool| {
+    let chart = |version: &str, is_suspended: bool, script: &str| {
+        let other = annotated(hook(&format!("other-{version}"), "", ("", ""), script), json!({}));
         let mut job = annotated(hook("migrate", "", ("", ""), "false"), json!({}));
         job["spec"]["ttlSecondsAfterFinished"] = 0.into();
         job["spec"]["suspend"] = is_suspended.into();
-        vendor.pack(version, &[claim("data"), job])
+        vendor.pack(version, &[claim("data"), job, other])
     };
-    let (has_succeeded, output) = vendor.wait(&chart("1", true), &data);
-    assert!(has_succeeded, "{output}");
-    let job = site.get("/apis/batch/v1/namespaces/shop/jobs/migrate").await;
-    assert_eq!(job["spec"]["suspend"], true);
-    assert_eq!(job["spec"]["ttlSecondsAfterFinished"], Value::Null);
+    // The second update is rolled back.
+    for (version, script) in [("1", "true"), ("2", "false")] {
+        let (has_succeeded, output) = vendor.wait(&chart(version, true, script), &data);
+        assert_eq!(has_succeeded, version == "1", "{output}");
+        let job = site.get("/apis/batch/v1/namespaces/shop/jobs/migrate").await;
+        assert_eq!(job["spec"]["suspend"], true);
+        assert_eq!(job["spec"]["ttlSecondsAfterFinished"], Value::Null);
+    }
 
-    let (has_succeeded, output) = vendor.wait(&chart("2", false), &data);
+    let (has_succeeded, output) = vendor.wait(&chart("3", false, "true"), &data);
     assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
 }
 

@@ -230,8 +230,11 @@ impl<'a> Follower<'a> {
     async fn start_ttls(&self, look: &[LiveObject<'a>]) {
         for (applied, seen) in self.applied.iter().zip(look) {
             let is_waiting = !seen.object.is_null() && !sampan_manifests::has_ttl(&seen.object);
+            // A suspended Job is ready and has no pods, but its outcome is still to come.
+            let is_suspended = seen.object.pointer("/spec/suspend") == Some(&Value::Bool(true));
             if let Some(ttl) = &applied.ttl
                 && is_waiting
+                && !is_suspended
                 && has_ended(seen)
                 && !matches!(seen.verdict, Readiness::InProgress(_))
             {

@@ -17,7 +17,7 @@ use crate::error::ReleaseError;
 use crate::package::Rendering;
 use crate::spec::NAMESPACE;
 use crate::state::{PendingEvent, Revision};
-use crate::workloads::text;
+use crate::workloads::{is, text};
 
 /// Maximum number of kept objects in a status. All have a label.
 const MAX_KEPT: usize = 100;
@@ -247,7 +247,12 @@ impl Release {
     async fn restore_job(&self, job: &Value) -> Result<(), ApplyError> {
         let target = self.applier.target(job).await?;
         let Some(live) = self.applier.get(&target).await? else { return Ok(()) };
-        match self.applier.apply_once(&target, job, Some(&live), DryRun::None).await {
+        let mut job = job.clone();
+        // A Job that has not finished, such as a suspended one, must not delete itself if it fails later.
+        if !is(&live, "Complete") && !is(&live, "Failed") {
+            sampan_manifests::remove_ttl(&mut job);
+        }
+        match self.applier.apply_once(&target, &job, Some(&live), DryRun::None).await {
             Err(error) if error.code() == 422 => self.applier.delete(&target).await,
             applied => applied.map(drop),
         }
