@@ -74,6 +74,8 @@ class Controller:
         self.index = 0
         # The most operations of a request, which it does not advertise.
         self.limit = 10_000
+        # Otherwise a token has the lifetime that the client asks for.
+        self.has_short_tokens = True
         self.ignores_publish = False
         self.is_frozen = False
         # Its discovery names no encrypted endpoint, as if somebody in between had removed them.
@@ -212,7 +214,8 @@ def start_loop() -> None:
         return await process(processor, kind, header, sequence, body)
 
     def open_with_short_token(connection: Any, parameters: Any, server: Any) -> Any:
-        parameters.RequestedLifetime = TOKEN_LIFETIME_MS
+        if CONTROLLERS[server].has_short_tokens:
+            parameters.RequestedLifetime = TOKEN_LIFETIME_MS
         if parameters.RequestType == ua.SecurityTokenRequestType.Renew:
             CONTROLLERS[server].renewals[getattr(connection, "session_name", "")] += 1
         return open_channel(connection, parameters, server)

@@ -131,6 +131,16 @@ def a_listener_gets_changes_beyond_the_deadband_and_events(lab: Lab) -> None:
     assert (event["name"], event["fields"]["Severity"], event["tags"]["node_id"]) == ("opcua_event", 700, "i=2253"), event
 
 
+def sessions_outlive_their_tokens(lab: Lab) -> None:
+    until("renewals", lambda: all(lab.plc.renewals[f"sampan {name}"] >= 3 for name in LISTENERS))
+    # Twelve secure channels that are renewed every three seconds keep the pod busy with RSA. With a small share of a core,
+    # each turn of its loop then takes seconds, and the later steps, which connect again, would take minutes.
+    lab.plc.has_short_tokens = False
+    count_on(lab, LISTENERS)
+    assert all(len(lab.plc.logins_of(name)) == 1 for name in LISTENERS), [login[0] for login in lab.plc.logins]
+    print(f"        {lab.memory():.1f} MiB with {len(lab.inputs)} inputs")
+
+
 def a_server_that_takes_few_nodes_at_a_time_is_polled_browsed_and_subscribed_to(lab: Lab) -> None:
     count_on(lab, ["small", "found"])
     lab.expect_value("found", "Locked", 0)
@@ -165,13 +175,6 @@ def commands_are_converted_checked_and_written_once(lab: Lab) -> None:
     count_on(lab, ["small"])
     expected = [("Limit", 32, "UInt16"), ("Level", 2.0, "Float"), ("Phases", [4, 5], "Int16")]
     assert lab.small.writes == [*expected, ("Locked", 1, "Int32"), ("Slow", 7, "Int32")], lab.small.writes
-
-
-def sessions_outlive_their_tokens(lab: Lab) -> None:
-    until("renewals", lambda: all(lab.plc.renewals[f"sampan {name}"] >= 3 for name in LISTENERS))
-    count_on(lab, LISTENERS)
-    assert all(len(lab.plc.logins_of(name)) == 1 for name in LISTENERS), [login[0] for login in lab.plc.logins]
-    print(f"        {lab.memory():.1f} MiB with {len(lab.inputs)} inputs")
 
 
 def a_malformed_or_oversized_response_ends_only_its_connection(lab: Lab) -> None:
@@ -244,6 +247,8 @@ def a_bad_map_leaves_the_old_one_running_also_after_a_restart(lab: Lab) -> None:
 
 
 def a_subscription_that_goes_silent_is_replaced(lab: Lab) -> None:
+    # The renewals of the new channel tell the time below.
+    lab.plc.has_short_tokens = True
     add_input(lab, "opcua_listener", "watched", lab.plc.port, 'request_timeout = "5s"', node("Counter"), node("Late"))
     remove_inputs(lab, *LISTENERS, "changes")
     count_on(lab, ["watched"])
@@ -359,10 +364,10 @@ STEPS = [
     readings_have_telegrafs_shape_and_their_sources_time,
     a_bad_value_is_named_and_never_published,
     a_listener_gets_changes_beyond_the_deadband_and_events,
+    sessions_outlive_their_tokens,
     a_server_that_takes_few_nodes_at_a_time_is_polled_browsed_and_subscribed_to,
     browse_prints_nodes_for_the_map,
     commands_are_converted_checked_and_written_once,
-    sessions_outlive_their_tokens,
     a_malformed_or_oversized_response_ends_only_its_connection,
     refusals_and_mute_servers_are_problems_and_delay_no_other,
     lost_connections_leave_no_sessions_behind,
