@@ -301,6 +301,25 @@ async fn dev_gives_a_finished_job_its_time_to_live_but_not_a_suspended_one() {
     assert_eq!(jobs.get("later").await.unwrap().spec.unwrap().ttl_seconds_after_finished, None);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_fails_after_everything_has_run_stays_failed_when_it_deletes_itself() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("app.yaml");
+    let pod =
+        "{spec: {restartPolicy: Never, containers: [{name: c, image: sampan/toolbox, command: ['false']}]}}";
+    let spec = format!("{{suspend: true, backoffLimit: 0, ttlSecondsAfterFinished: 0, template: {pod}}}");
+    let job = format!("{{apiVersion: batch/v1, kind: Job, metadata: {{name: later}}, spec: {spec}}}");
+    fs::write(&file, job).unwrap();
+    let cluster = Cluster::start_with(&[file.to_str().unwrap()]).await;
+    cluster.said("Everything runs.").await;
+
+    let jobs = Api::<Job>::default_namespaced(cluster.client().await);
+    let resume = Patch::Merge(serde_json::json!({"spec": {"suspend": false}}));
+    jobs.patch("later", &PatchParams::default(), &resume).await.unwrap();
+    let said = cluster.said("job.batch/later failed: it was deleted").await;
+    assert_eq!(said.matches("Everything runs.").count(), 1, "{said}");
+}
+
 /// Prints a line in red, and traps if it has arguments.
 const TALKER: &str = r#"(module
     (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))

@@ -240,6 +240,26 @@ async fn a_failed_job_stays_until_the_next_update_runs_it_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollback_restores_a_suspended_job_that_the_update_has_replaced() {
+    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
+    let (site, data) = (Site(cluster.client().await), cluster.data_dir());
+    site.configure(json!({"minReady": "0s", "probation": "0s"})).await;
+    // The second update resumes the Job with another script, and is rolled back.
+    for (version, script) in [("1", "true"), ("2", "false")] {
+        let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
+        job["spec"]["ttlSecondsAfterFinished"] = 0.into();
+        job["spec"]["suspend"] = (version == "1").into();
+        let (has_succeeded, output) = vendor.wait(&vendor.pack(version, &[claim("data"), job]), &data);
+        assert_eq!(has_succeeded, version == "1", "{output}");
+    }
+
+    let job = site.get("/apis/batch/v1/namespaces/shop/jobs/migrate").await;
+    assert_eq!(job["spec"]["suspend"], true);
+    assert_eq!(job["spec"]["ttlSecondsAfterFinished"], Value::Null);
+    assert_eq!(job["spec"]["template"]["spec"]["containers"][0]["command"][2], "true");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspended_job_gets_no_time_to_live_and_fails_the_update_that_resumes_it() {
     let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());

@@ -67,6 +67,7 @@ pub(super) struct Follower<'a> {
     causes: HashMap<&'a Target, BTreeSet<String>>,
     /// What was last found not to work, and printed.
     warnings: BTreeSet<String>,
+    /// The Jobs that have failed since they were last ready.
     failed_jobs: BTreeSet<&'a Target>,
     /// Whether all objects have been ready.
     has_succeeded: bool,
@@ -117,6 +118,7 @@ impl<'a> Follower<'a> {
             let open: Vec<_> =
                 (0..).zip(&look).filter(|(at, _)| !wait.is_settled(*at)).map(|(_, it)| it).collect();
             self.causes.retain(|target, _| open.iter().any(|seen| seen.target == *target));
+            self.failed_jobs.retain(|target| open.iter().any(|seen| seen.target == *target));
             // Users change a cluster that has worked, and need no report of each rollout.
             let explains = elapsed >= SLOW && !self.has_succeeded;
             for seen in &open {
@@ -245,13 +247,13 @@ impl<'a> Follower<'a> {
     }
 
     /// The verdict about an object that no longer exists. A Job may delete itself when it ends, and after the first success users
-    /// may delete what they like.
+    /// may delete what they like. A failed Job with a time to live stays failed, because nobody need have deleted it.
     fn of_deleted(&self, target: &Target) -> Readiness {
-        if self.has_succeeded || (target.kind == "Job" && !self.failed_jobs.contains(target)) {
-            Readiness::Ready
-        } else {
-            Readiness::Failed("it was deleted".to_owned())
-        }
+        let has_failed = self.failed_jobs.contains(target);
+        let has_ttl = self.applied.iter().any(|applied| applied.target == *target && applied.ttl.is_some());
+        let is_ready =
+            if self.has_succeeded { !(has_failed && has_ttl) } else { target.kind == "Job" && !has_failed };
+        if is_ready { Readiness::Ready } else { Readiness::Failed("it was deleted".to_owned()) }
     }
 
     fn observation(&self, seen: &LiveObject<'_>, is_settled: bool) -> Observation {

@@ -243,19 +243,27 @@ impl Release {
         Ok(())
     }
 
-    /// Puts a Job back without running it again: one that is gone stays so, and one that cannot be changed back is deleted.
+    /// Puts a Job back without running it again. One that cannot be changed back is deleted. One that is gone stays so,
+    /// unless its manifest suspends it.
     async fn restore_job(&self, job: &Value) -> Result<(), ApplyError> {
         let target = self.applier.target(job).await?;
-        let Some(live) = self.applier.get(&target).await? else { return Ok(()) };
-        let mut job = job.clone();
         // A Job that has not finished, such as a suspended one, must not delete itself if it fails later.
-        if !is(&live, "Complete") && !is(&live, "Failed") {
-            sampan_manifests::remove_ttl(&mut job);
+        let mut without_ttl = job.clone();
+        sampan_manifests::remove_ttl(&mut without_ttl);
+
+        if let Some(live) = self.applier.get(&target).await? {
+            let has_finished = is(&live, "Complete") || is(&live, "Failed");
+            let wanted = if has_finished { job } else { &without_ttl };
+            match self.applier.apply_once(&target, wanted, Some(&live), DryRun::None).await {
+                Err(error) if error.code() == 422 => self.applier.delete(&target).await?,
+                applied => return applied.map(drop),
+            }
         }
-        match self.applier.apply_once(&target, &job, Some(&live), DryRun::None).await {
-            Err(error) if error.code() == 422 => self.applier.delete(&target).await,
-            applied => applied.map(drop),
+
+        if job.pointer("/spec/suspend") == Some(&Value::Bool(true)) {
+            self.applier.apply(&without_ttl).await?;
         }
+        Ok(())
     }
 
     pub(super) fn record_skipped(&self, message: String) {
