@@ -252,6 +252,7 @@ async fn a_rollback_restores_a_suspended_job_that_the_update_has_replaced() {
         let (has_succeeded, output) = vendor.wait(&vendor.pack(version, &[claim("data"), job]), &data);
         assert_eq!(has_succeeded, version == "1", "{output}");
     }
+    site.reaches("RolledBack", "job.batch/migrate").await;
 
     let job = site.get("/apis/batch/v1/namespaces/shop/jobs/migrate").await;
     assert_eq!(job["spec"]["suspend"], true);
@@ -279,6 +280,7 @@ async fn a_suspended_job_gets_no_time_to_live_and_fails_the_update_that_resumes_
         assert_eq!(job["spec"]["suspend"], true);
         assert_eq!(job["spec"]["ttlSecondsAfterFinished"], Value::Null);
     }
+    site.reaches("RolledBack", "job.batch/other-2").await;
 
     let (has_succeeded, output) = vendor.wait(&chart("3", false, "true"), &data);
     assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");

@@ -252,7 +252,7 @@ impl Release {
         sampan_manifests::remove_ttl(&mut without_ttl);
 
         if let Some(live) = self.applier.get(&target).await? {
-            let has_finished = is(&live, "Complete") || is(&live, "Failed");
+            let has_finished = ["Complete", "Failed", "FailureTarget"].into_iter().any(|end| is(&live, end));
             let wanted = if has_finished { job } else { &without_ttl };
             match self.applier.apply_once(&target, wanted, Some(&live), DryRun::None).await {
                 Err(error) if error.code() == 422 => self.applier.delete(&target).await?,
@@ -260,10 +260,18 @@ impl Release {
             }
         }
 
-        if job.pointer("/spec/suspend") == Some(&Value::Bool(true)) {
-            self.applier.apply(&without_ttl).await?;
+        if job.pointer("/spec/suspend") != Some(&Value::Bool(true)) {
+            return Ok(());
         }
-        Ok(())
+        // A finalizer may hold the deleted Job for ever, and the rollback must not wait for that.
+        if self.applier.get(&target).await?.is_some() {
+            self.record_skipped(format!(
+                "failed to restore {}: a finalizer delays its deletion",
+                describe(job)
+            ));
+            return Ok(());
+        }
+        self.applier.apply_once(&target, &without_ttl, None, DryRun::None).await.map(drop)
     }
 
     pub(super) fn record_skipped(&self, message: String) {
