@@ -126,7 +126,8 @@ def soak(api: Client, pid: int, options: argparse.Namespace) -> None:
         if time.monotonic() >= end:
             break
     peak = rest = max(busy)
-    # The heap reaches its usual size during the first quarter. A leak goes on after that.
+    # The heap reaches its usual size only after the store's first compaction, at ten minutes, so the first quarter must
+    # be longer than that. A leak goes on afterwards.
     quarter = max(1, len(busy) // 4)
     growth = mean(busy[-quarter:]) - mean(busy[quarter : 2 * quarter] or busy)
     for _ in range(round(options.idle * 60 / INTERVAL)):
@@ -151,7 +152,7 @@ def soak(api: Client, pid: int, options: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sampan")
-    parser.add_argument("--churn", type=float, default=28, help="minutes of churn")
+    parser.add_argument("--churn", type=float, default=46, help="minutes of churn")
     parser.add_argument("--idle", type=float, default=6, help="idle minutes after it")
     parser.add_argument("--growth", type=float, default=5, help="MiB by which memory may grow once it has settled")
     # These two leave room above the figures in docs/benchmarks.md, which vary between runs.
