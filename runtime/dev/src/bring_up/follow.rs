@@ -247,7 +247,7 @@ impl<'a> Follower<'a> {
     }
 
     /// The verdict about an object that no longer exists. A Job may delete itself when it ends, and after the first success users
-    /// may delete what they like. A failed Job with a time to live stays failed, because nobody need have deleted it.
+    /// may delete what they like. A failed Job with a time to live stays failed, because it may have deleted itself.
     fn of_deleted(&self, target: &Target) -> Readiness {
         let has_failed = self.failed_jobs.contains(target);
         let has_ttl = self.applied.iter().any(|applied| applied.target == *target && applied.ttl.is_some());
