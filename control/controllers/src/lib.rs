@@ -42,6 +42,7 @@ mod site_view;
 mod slow_start;
 pub mod stand_in;
 mod stateful_set;
+mod sub_paths;
 mod volumes;
 
 use std::fmt::Debug;
@@ -153,6 +154,7 @@ pub fn run(
     tasks.spawn(deployment::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(daemon_set::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(stateful_set::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
+    tasks.spawn(sub_paths::run(client.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(job::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(cron_job::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());
     tasks.spawn(stand_in::run(client.clone(), stand_ins.clone(), informers, shutdown.clone()).boxed());

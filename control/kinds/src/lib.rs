@@ -36,6 +36,7 @@ mod persistent_volume_claim;
 mod plain;
 pub mod pod;
 mod pod_disruption_budget;
+pub mod pod_settings;
 mod pod_template;
 pub mod priority_class;
 mod rbac;

@@ -28,6 +28,7 @@ mod role_escalation;
 mod runtime_class;
 mod service_account;
 mod service_ranges;
+mod settings_hash;
 mod shared_processes;
 mod site_view;
 mod sites;
@@ -51,6 +52,7 @@ use crate::warnings::Warnings;
 use crate::webhook::WebhookClient;
 use policies::{ParamRights, Policies};
 use sampan_kinds::service_range::ServiceRanges;
+use settings_hash::SettingsHash;
 use webhooks::Webhooks;
 
 pub use shared_processes::IsWasm;
@@ -147,6 +149,15 @@ pub(crate) trait Plugin: Send + Sync {
 pub(crate) struct Admission {
     plugins: Vec<Box<dyn Plugin>>,
     configured: Option<DynamicAdmission>,
+    settings: Option<SettingsHash>,
+}
+
+/// What the plugins need of the server's configuration.
+pub(crate) struct AdmissionConfig<'a> {
+    pub(crate) ranges: &'a ServiceRanges,
+    pub(crate) is_wasm: Option<IsWasm>,
+    /// A secret that all servers share.
+    pub(crate) seed: &'a [u8],
 }
 
 /// The admission that users configure with objects.
@@ -166,10 +177,11 @@ impl Admission {
         roles: &Arc<Roles>,
         authorizer: &Arc<dyn Authorizer>,
         client: &WebhookClient,
-        ranges: &ServiceRanges,
-        is_wasm: Option<IsWasm>,
+        config: AdmissionConfig<'_>,
     ) -> Self {
+        let AdmissionConfig { ranges, is_wasm, seed } = config;
         Self {
+            settings: Some(SettingsHash::new(objects.clone(), seed)),
             configured: Some(DynamicAdmission {
                 policies: Policies::new(objects.clone(), Arc::clone(authorizer)),
                 webhooks: Webhooks::new(objects.clone(), client.clone(), Arc::clone(authorizer)),
@@ -204,10 +216,17 @@ impl Admission {
         }
     }
 
-    /// Runs the mutating admission: first the plugins, then the mutating policies and webhooks. If policies or
+    /// Runs the mutating admission.
+    pub(crate) async fn admit(&self, review: &Review<'_>, object: &mut Value) -> Result<(), Status> {
+        self.mutate(review, object).await?;
+        let Some(settings) = &self.settings else { return Ok(()) };
+        settings.admit(review, object).await
+    }
+
+    /// Runs first the plugins, then the mutating policies and webhooks. If policies or
     /// webhooks changed the object, the plugins run again, and then the policies and webhooks whose
     /// `reinvocationPolicy` asks for it.
-    pub(crate) async fn admit(&self, review: &Review<'_>, object: &mut Value) -> Result<(), Status> {
+    async fn mutate(&self, review: &Review<'_>, object: &mut Value) -> Result<(), Status> {
         self.complete(review, object).await?;
         let Some(DynamicAdmission { policies, webhooks, .. }) = &self.configured else { return Ok(()) };
         let mut by_policies = policies.mutate(review, object).await?;

@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Admission, IsWasm};
+use crate::admission::{Admission, AdmissionConfig, IsWasm};
 use crate::aggregation;
 use crate::audit::{AuditLog, Policy};
 use crate::auth::rbac::{RbacAuthorizer, Roles};
@@ -257,8 +257,9 @@ impl ApiServer {
             let authorizer: Arc<dyn Authorizer> =
                 Arc::new(NodeAuthorizer::new(Arc::clone(&caches), authorizer));
             let webhooks = WebhookClient::new(objects.clone(), nodes.clone());
-            let admission =
-                Admission::new(&objects, &storage, &roles, &authorizer, &webhooks, &ranges, config.is_wasm);
+            let plugins =
+                AdmissionConfig { ranges: &ranges, is_wasm: config.is_wasm, seed: private.as_bytes() };
+            let admission = Admission::new(&objects, &storage, &roles, &authorizer, &webhooks, plugins);
             let state = Arc::new(ServerState {
                 catalog: RwLock::new(Arc::new(Catalog::built_in(&encrypted, &caches, strategies, &webhooks))),
                 defined: watch::channel(u64::MAX).0,

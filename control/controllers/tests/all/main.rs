@@ -23,6 +23,7 @@ mod next_images;
 mod nodes;
 mod quotas;
 mod replica_sets;
+mod settings;
 mod simulation;
 mod site_rules;
 mod site_view;

@@ -391,3 +391,46 @@ async fn bundles_without_versions_wait_for_their_namespace_and_replace_each_othe
     let pods = site.until(PODS, &|pods| is_only(pods, "two")).await;
     assert_eq!(pods["items"][0]["spec"]["containers"][0]["image"], IMAGE);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_tries_a_variable_from_a_config_map_and_goes_back_to_the_pod_that_still_runs() {
+    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
+    let (site, data) = (Site(cluster.client().await), cluster.data_dir());
+    let objects = |command: &str| {
+        let container = json!({
+            "name": "c", "image": "sampan/toolbox", "command": ["sh", "-c", "$(COMMAND)"],
+            "envFrom": [{"configMapRef": {"name": "web"}}],
+        });
+        let labels = json!({"app": "web"});
+        let pod = json!({"terminationGracePeriodSeconds": 1, "containers": [container]});
+        [
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}),
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "web"}, "data": {"COMMAND": command}}),
+            json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": {
+                "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod},
+            }}),
+        ]
+    };
+    let sole_pod = async || {
+        let is_alone = |pods: &Value| pods["items"][1].is_null() && ready_status(&pods["items"][0]) == "True";
+        site.until(PODS, &is_alone).await["items"][0]["metadata"]["uid"].take()
+    };
+    // The first release takes over a workload that knows nothing of its variables' values.
+    let deployments = "/apis/apps/v1/namespaces/shop/deployments";
+    for (path, object) in ["/api/v1/namespaces", MAPS, deployments].into_iter().zip(objects("sleep 8888")) {
+        site.send("POST", path, &object).await.unwrap();
+    }
+    let first = sole_pod().await;
+    site.configure(json!({"minReady": "0s"})).await;
+    assert_eq!(vendor.apply(&vendor.pack("1", &objects("sleep 9999")), &data, &["--wait"]), None);
+    let second = sole_pod().await;
+    assert_ne!(second, first);
+
+    // The broken pod is ready for a moment, which must not end the old one.
+    let mut broken = objects("false");
+    broken[2]["spec"]["minReadySeconds"] = json!(300);
+    site.configure(json!({"readyTimeout": "4s"})).await;
+    assert!(vendor.apply(&vendor.pack("2", &broken), &data, &["--wait"]).is_some());
+    site.reaches("RolledBack", "version 2 failed").await;
+    assert_eq!(sole_pod().await, second);
+}

@@ -1,72 +1,37 @@
 //! Makes pods follow their files under `--watch`. Pure.
 //!
-//! Most programs read their settings only at their start. So a pod's template gets a hash of itself and of the ConfigMaps
-//! and Secrets that it names. A change rolls it out, and shows which pods a controller has left as they were.
+//! Most programs read their settings only at their start, so each save asks the API to roll out all that have changed; see
+//! [`pod_settings`]. A template also gets a hash of itself, which shows the pods that a controller has left as they were.
 
-use sampan_manifests::Manifest;
+use sampan_api::meta::{self, ObjectMeta};
+use sampan_kinds::pod_settings::{self, Group};
 use sampan_process::live::text;
-use sampan_readiness::references::refers_to;
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// The annotation with the hash.
+/// The annotation with the hash of a template.
 const HASH: &str = "sampan.dev/files-hash";
 /// How many of its digits count.
 const DIGITS: usize = 16;
 
-/// Where a built-in kind has its pod.
-fn template_pointer(object: &Value) -> Option<&'static str> {
-    match (text(object, "/apiVersion"), text(object, "/kind")) {
-        ("v1", "Pod") => Some(""),
-        ("v1", "ReplicationController")
-        | ("batch/v1", "Job")
-        | ("apps/v1", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet") => Some("/spec/template"),
-        ("batch/v1", "CronJob") => Some("/spec/jobTemplate/spec/template"),
-        _ => None,
-    }
+/// The hashes of the template and of the settings that a pod or a workload has.
+pub(super) fn hash(object: &Value) -> Option<(&str, Option<&str>)> {
+    let metadata = ObjectMeta::of(pod_settings::template(object).unwrap_or(object));
+    Some((metadata.annotation(HASH)?, metadata.annotation(pod_settings::HASH)))
 }
 
-/// The hash of a pod, or of a workload's template.
-pub(super) fn hash(object: &Value) -> Option<&str> {
-    object
-        .pointer(template_pointer(object).unwrap_or_default())?
-        .pointer("/metadata/annotations")?
-        .get(HASH)?
-        .as_str()
-}
-
-fn namespace(object: &Value) -> &str {
-    object.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or("default")
-}
-
-/// Adds the hash to an object that has pods.
-pub(super) fn add_hash(object: &mut Value, manifests: &[Manifest]) {
-    let Some(template) = template_pointer(object).and_then(|pointer| object.pointer(pointer)) else { return };
-    let is_named = |other: &&Value| {
-        matches!(text(other, "/kind"), "ConfigMap" | "Secret")
-            && namespace(other) == namespace(object)
-            && refers_to(template, text(other, "/metadata/name"))
-    };
-    let named = manifests.iter().map(|manifest| &manifest.object).filter(is_named);
-    let settings: Vec<_> = named.map(|other| ["data", "binaryData"].map(|map| other.get(map))).collect();
+/// Adds the annotations to an object that has pods.
+pub(super) fn annotate(object: &mut Value) {
+    let Some(pointer) = pod_settings::template_pointer(object) else { return };
+    pod_settings::request(object, &Group::ALL);
     // These are replaced anyway when they change, and a Job must not run again only because it gets a hash.
-    if settings.is_empty() && matches!(text(object, "/kind"), "Pod" | "Job") {
+    if matches!(text(object, "/kind"), "Pod" | "Job") {
         return;
     }
-    let mut digest = sampan_util::hex::encode(&Sha256::digest(json!([template, settings]).to_string()));
+    let Some(template) = object.pointer_mut(pointer) else { return };
+    let mut digest = sampan_util::hex::encode(&Sha256::digest(template.to_string()));
     digest.truncate(DIGITS);
-    let mut place = template_pointer(object).and_then(|pointer| object.pointer_mut(pointer));
-    for member in ["metadata", "annotations", HASH] {
-        place = place.and_then(|parent| {
-            if parent.is_null() {
-                *parent = json!({});
-            }
-            Some(parent.as_object_mut()?.entry(member).or_insert(Value::Null))
-        });
-    }
-    if let Some(place) = place {
-        *place = digest.into();
-    }
+    meta::set_annotation(template, HASH, &digest);
 }
 
 /// What becomes of a pod that its workload's files do not describe any more.
@@ -101,23 +66,16 @@ pub(super) fn outdated(workload: &Value, pod: &Value) -> Option<Outdated> {
 
 #[cfg(test)]
 mod tests {
-    use sampan_manifests::Location;
+    use serde_json::json;
 
     use super::*;
 
-    fn hashed(kind: &str, named: &str, value: &str) -> Value {
-        let map = json!({"kind": "ConfigMap", "metadata": {"name": "web"}, "data": {"a": value}});
-        let spec =
-            json!({"containers": [{"envFrom": [{"configMapRef": {"name": named, "optional": true}}]}]});
+    fn hashed(kind: &str, image: &str, settings: &str) -> Value {
+        let spec = json!({"containers": [{"image": image}]});
         let mut object = json!({"apiVersion": "apps/v1", "kind": kind, "spec": {"template": {"spec": spec}}});
-        add_hash(&mut object, &[Manifest { location: Location::default(), object: map }]);
+        annotate(&mut object);
+        meta::set_annotation(&mut object["spec"]["template"], pod_settings::HASH, settings);
         object
-    }
-
-    #[test]
-    fn only_a_setting_that_a_pod_names_changes_its_hash() {
-        assert_ne!(hash(&hashed("Deployment", "web", "1")), hash(&hashed("Deployment", "web", "2")));
-        assert_eq!(hash(&hashed("Deployment", "other", "1")), hash(&hashed("Deployment", "other", "2")));
     }
 
     #[test]
@@ -125,6 +83,7 @@ mod tests {
         let pod = hashed("Deployment", "web", "1")["spec"]["template"].clone();
         assert_eq!(outdated(&hashed("ReplicaSet", "web", "1"), &pod), None);
         assert_eq!(outdated(&hashed("ReplicaSet", "web", "2"), &pod), Some(Outdated::MustBeDeleted));
+        assert_eq!(outdated(&hashed("ReplicaSet", "other", "1"), &pod), Some(Outdated::MustBeDeleted));
         let mut deployment = hashed("Deployment", "web", "2");
         assert_eq!(outdated(&deployment, &pod), None);
         deployment["spec"]["paused"] = json!(true);

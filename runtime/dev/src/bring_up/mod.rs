@@ -160,7 +160,7 @@ impl BringUp<'_> {
             if sources.watch {
                 // A Job that has deleted itself would run again at each save.
                 ttl = None;
-                current::add_hash(&mut object, manifests);
+                current::annotate(&mut object);
             }
             match Box::pin(apply_current(applier, &object, self.started)).await {
                 Ok((target, outcome, warnings)) => {
@@ -196,13 +196,9 @@ async fn apply_current(
     let target = applier.target(object).await?;
     if target.is("", "Pod")
         && let Some(live) = applier.get(&target).await?
+        && stops::has_ended_by_stop(&live, started)
     {
-        // A pod's annotation could change in place, without a restart.
-        let hashes = current::hash(object).zip(current::hash(&live));
-        let is_outdated = hashes.is_some_and(|(wanted, present)| wanted != present);
-        if is_outdated || stops::has_ended_by_stop(&live, started) {
-            applier.delete(&target).await?;
-        }
+        applier.delete(&target).await?;
     }
     if target.is("batch", "Job")
         && let Some(live) = applier.get(&target).await?

@@ -22,6 +22,7 @@ pub mod spec;
 pub mod state;
 pub mod status;
 pub mod stop;
+mod sub_path_edits;
 
 pub use event::Event;
 pub use plan::{Action, Plan, plan};

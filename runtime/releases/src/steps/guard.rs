@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::Worker;
 use super::probe::exempt_name;
+use super::settings::has_new_settings;
 use crate::api::Release;
 use crate::error::ReleaseError;
 use crate::guard::{Answer, GUARD, GuardedPort, Order, Progress, Task, Terms, name_of};
@@ -88,9 +89,9 @@ impl Worker<'_> {
         let (release, spec) = (self.release, &self.release.spec);
         let Some(site) = &release.site else { return Ok(()) };
         let is_changed = |object: &&Value| {
-            !previous
-                .iter()
-                .any(|before| name_of(before) == name_of(object) && content(before) == content(object))
+            let is_same =
+                |before: &Value| name_of(before) == name_of(object) && content(before) == content(object);
+            !previous.iter().any(is_same) || has_new_settings(object, objects, previous)
         };
         let mut judged = release.readiness_targets(Some(revision)).await?;
         judged.retain(|target| !switch.exempt.contains(&exempt_name(target)));

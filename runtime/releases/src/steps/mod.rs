@@ -18,6 +18,7 @@ mod objects;
 mod probe;
 mod rollback;
 mod scaling;
+mod settings;
 mod stamps;
 mod switch;
 

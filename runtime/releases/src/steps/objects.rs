@@ -12,6 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::jobs::is_job;
 use super::probe::affects_readiness;
+use super::settings::with_refresh;
 use crate::api::{Release, optional};
 use crate::error::ReleaseError;
 use crate::package::Rendering;
@@ -143,6 +144,7 @@ impl Release {
     pub(super) async fn apply(&self, objects: &[Value]) -> Result<(), ReleaseError> {
         // The inventory comes first, so that a rollback after a crash finds every object that was created.
         self.claim(objects).await?;
+        Box::pin(self.record_baselines(objects)).await?;
         self.apply_each(objects).await?;
         // Now the kinds that the release defines are known too.
         self.claim(objects).await
@@ -153,8 +155,11 @@ impl Release {
         let mut first_warning = None;
         let mut count = 0;
         for object in self.without_source_changes(objects).await? {
-            let (target, _, warnings) =
-                self.applier.apply(object).await.map_err(|error| object_error(object, error))?;
+            let (target, _, warnings) = self
+                .applier
+                .apply(&with_refresh(object))
+                .await
+                .map_err(|error| object_error(object, error))?;
             for warning in warnings {
                 tracing::warn!(release = self.name, "{target}: {warning}");
                 first_warning.get_or_insert_with(|| format!("{target}: {warning}"));
@@ -176,7 +181,7 @@ impl Release {
         all.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
         let mut no_room = None;
         for object in self.without_source_changes(&all).await? {
-            let restored = match self.applier.apply(object).await {
+            let restored = match self.applier.apply(&with_refresh(object)).await {
                 Ok((target, ..)) if snapshot.contains(object) => {
                     self.applier.patch(&target, &metadata_patch(object)).await
                 }

@@ -1,0 +1,131 @@
+//! Edits of ConfigMaps and Secrets that pods read only at their start.
+
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
+use sampan_kinds::pod_settings::{self, Group, HASH, REFRESH};
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, cluster, until};
+
+const KINDS: [&str; 3] = ["Deployment", "StatefulSet", "DaemonSet"];
+
+fn api(cluster: &Cluster, kind: &str) -> Api<DynamicObject> {
+    let group = if KINDS.contains(&kind) { "apps" } else { "" };
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
+    Api::default_namespaced_with(cluster.client.clone(), &resource)
+}
+
+/// Applies on the server's side, which fails if another manager owns a field.
+async fn apply(cluster: &Cluster, object: &Value) -> Result<Value, kube::Error> {
+    let api = api(cluster, object["kind"].as_str().unwrap());
+    Ok(json!(api.patch("web", &PatchParams::apply("test"), &Patch::Apply(object)).await?))
+}
+
+async fn live(cluster: &Cluster, kind: &str) -> Value {
+    json!(api(cluster, kind).get("web").await.unwrap())
+}
+
+async fn edit(cluster: &Cluster, kind: &str, data: Value) {
+    let source = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "web"}, "data": data});
+    apply(cluster, &source).await.unwrap();
+}
+
+/// It mounts the key `file` of a ConfigMap and of a Secret, and has a variable from the ConfigMap.
+fn workload(kind: &str) -> Value {
+    let mount = |name: &str| json!({"name": name, "mountPath": format!("/{name}"), "subPath": "file"});
+    let variable = json!({"name": "V", "valueFrom": {"configMapKeyRef": {"name": "web", "key": "variable"}}});
+    let spec = json!({
+        "volumes": [{"name": "m", "configMap": {"name": "web"}}, {"name": "s", "secret": {"secretName": "web"}}],
+        "containers": [{"name": "c", "image": "i", "env": [variable], "volumeMounts": [mount("m"), mount("s")]}],
+    });
+    json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": "web"}, "spec": {
+        "selector": {"matchLabels": {"app": kind}}, "template": {"metadata": {"labels": {"app": kind}}, "spec": spec},
+    }})
+}
+
+async fn create_sources(cluster: &Cluster) {
+    edit(cluster, "ConfigMap", json!({"file": "1", "variable": "1"})).await;
+    edit(cluster, "Secret", json!({"file": "MQ=="})).await;
+}
+
+fn hash(workload: &Value) -> Option<String> {
+    workload["spec"]["template"]["metadata"]["annotations"][HASH].as_str().map(str::to_owned)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edit_changes_the_template_and_sources_that_come_late_do_not() {
+    let cluster = cluster().await;
+    for kind in KINDS {
+        apply(&cluster, &workload(kind)).await.unwrap();
+    }
+    create_sources(&cluster).await;
+    let has_baseline = |live: &Value| pod_settings::has_baseline(live, Group::SubPaths);
+    for kind in KINDS {
+        let recorded =
+            until("a baseline", async || Some(live(&cluster, kind).await).filter(has_baseline)).await;
+        assert_eq!(hash(&recorded), None);
+    }
+    edit(&cluster, "ConfigMap", json!({"file": "2"})).await;
+    for kind in KINDS {
+        until("a new template", async || hash(&live(&cluster, kind).await)).await;
+    }
+    let before = hash(&live(&cluster, "DaemonSet").await).unwrap();
+    edit(&cluster, "Secret", json!({"file": "Mg=="})).await;
+    until("a third template", async || hash(&live(&cluster, "DaemonSet").await).filter(|now| *now != before))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_mounted_keys_decide_about_the_template_whoever_writes_it() {
+    let cluster = cluster().await;
+    create_sources(&cluster).await;
+    let manifest = workload("Deployment");
+    let template_after = async |data: Value| {
+        edit(&cluster, "ConfigMap", data).await;
+        apply(&cluster, &manifest).await.unwrap()["spec"]["template"].take()
+    };
+    let first = template_after(json!({"file": "1", "variable": "1"})).await;
+    assert_eq!(template_after(json!({"file": "1", "variable": "2"})).await, first);
+    let edited = template_after(json!({"file": "typo"})).await;
+    assert_ne!(edited, first);
+    assert_eq!(template_after(json!({})).await, edited, "no pod could start without the key");
+
+    let replacement = serde_json::from_value(manifest.clone()).unwrap();
+    let replaced = api(&cluster, "Deployment").replace("web", &PostParams::default(), &replacement).await;
+    assert_eq!(replaced.unwrap().data["spec"]["template"], edited);
+    assert_eq!(template_after(json!({"file": "1"})).await, first);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_variable_counts_only_in_a_write_that_asks_for_it() {
+    let cluster = cluster().await;
+    create_sources(&cluster).await;
+    let plain = workload("Deployment");
+    let mut asking = plain.clone();
+    let spec = &plain["spec"]["template"]["spec"];
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": spec});
+    for object in [&mut asking, &mut pod] {
+        pod_settings::request(object, &[Group::Start]);
+        apply(&cluster, object).await.unwrap();
+        assert!(apply(&cluster, object).await.unwrap()["metadata"]["annotations"][REFRESH].is_null());
+    }
+
+    edit(&cluster, "ConfigMap", json!({"file": "1", "variable": "2"})).await;
+    assert_eq!(hash(&apply(&cluster, &plain).await.unwrap()), None);
+    let refreshed = hash(&apply(&cluster, &asking).await.unwrap()).unwrap();
+    assert_eq!(hash(&apply(&cluster, &plain).await.unwrap()), Some(refreshed));
+    assert!(apply(&cluster, &pod).await.unwrap_err().to_string().contains("created again"));
+
+    asking["metadata"]["annotations"][REFRESH] = json!("all");
+    assert!(apply(&cluster, &asking).await.unwrap_err().to_string().contains("expected sub-paths"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_hash_of_a_secret_cannot_be_computed_in_another_cluster() {
+    let baseline = async || {
+        let cluster = cluster().await;
+        create_sources(&cluster).await;
+        let created = apply(&cluster, &workload("DaemonSet")).await.unwrap();
+        created["metadata"]["annotations"]["sampan.dev/settings-baseline"].clone()
+    };
+    assert_ne!(baseline().await, baseline().await);
+}
