@@ -315,12 +315,18 @@ impl<'a> View<'a> {
             let mut active = on_node.active();
             let (first, second) = (active.next(), active.next());
             match first {
-                Some(old) if second.is_none() && self.observed.waiting.contains(old) => {}
                 Some(old) if second.is_none() && !self.is_new(old) => {
-                    // One that is not available can be replaced without making fewer available.
                     let works = self.is_available(old) || is_unready_for_its_node(old);
+                    // Without this, each broken version would stop one more node.
+                    if !works && surge == 0 {
+                        busy += 1;
+                    }
+                    if self.observed.waiting.contains(old) {
+                        continue;
+                    }
+                    // One that is not available can be replaced without making fewer available.
                     let list = if works { &mut others } else { &mut urgent };
-                    list.push((node, old));
+                    list.push((node, on_node.eligibility, old));
                 }
                 Some(new) if second.is_none() && self.is_available(new) => {}
                 _ => busy += 1,
@@ -331,8 +337,13 @@ impl<'a> View<'a> {
         }
         let limit = if surge > 0 { surge } else { unavailable };
         others.truncate(limit.saturating_sub(busy + plan.suspects.len()));
-        for (node, old) in urgent.into_iter().chain(others) {
-            if surge > 0 { plan.create.push(node.clone()) } else { plan.delete.push(old.clone()) }
+        for (node, eligibility, old) in urgent.into_iter().chain(others) {
+            // A pod for a node that takes no new one would stay pending, and hold up the rollout for ever.
+            if surge > 0 && eligibility == Eligibility::Runs {
+                plan.create.push(node.clone());
+            } else {
+                plan.delete.push(old.clone());
+            }
         }
     }
 }

@@ -282,3 +282,33 @@ fn a_node_that_lacks_the_images_keeps_its_pod_and_holds_up_no_other() {
     world.settle(|_| {});
     assert!(world.has_only("v2"));
 }
+
+#[test]
+fn broken_versions_in_a_row_stop_no_more_nodes_than_one() {
+    for (unavailable, surge, pulling, ready) in
+        [(1, 0, None, 2), (1, 0, Some("a"), 2), (2, 0, None, 1), (0, 1, None, 3)]
+    {
+        let mut world = World::new(rolling(unavailable, surge), three());
+        world.settle(|_| {});
+        for hash in ["v2", "v3", "v4"] {
+            world.hash = hash;
+            (0..5).for_each(|_| drop(world.step()));
+            assert_eq!(world.ready(), ready, "{unavailable} {surge} {pulling:?} {hash}");
+            world.pulling.extend(pulling);
+        }
+        world.pulling.clear();
+        world.hash = "mended";
+        world.settle(|_| {});
+        assert_eq!(world.nodes_with("mended"), ["a", "b", "c"]);
+    }
+}
+
+#[test]
+fn a_surge_creates_no_pod_for_a_node_whose_taint_is_not_tolerated() {
+    let mut world = World::new(rolling(0, 1), three());
+    world.settle(|_| {});
+    world.nodes[0] = tainted("a", "app", "NoSchedule");
+    world.hash = "v2";
+    world.settle(|_| {});
+    assert_eq!((world.nodes_with("v1"), world.nodes_with("v2")), (vec![], vec!["b", "c"]));
+}
