@@ -18,6 +18,6 @@ mod workload;
 pub use object::{node_readiness, readiness};
 pub use pod::{INTERRUPTED, has_invalid_settings, pod_readiness, problem, restarts, runtime_readiness};
 pub use service::PartState;
-pub use template::{newest_hash, template_hash};
+pub use template::{newest_hash, replica_set_name, template_hash};
 pub use verdict::{Readiness, SETTLE};
 pub use workload::{is_stuck, owns, pod_selector, pods_wait_for_peer, waits_for_peer};

@@ -5,6 +5,8 @@ use serde_json::Value;
 
 /// Letters and digits that form no words.
 const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
+/// Maximum length of an object's name.
+const MAX_NAME_LENGTH: usize = 253;
 
 /// A short name for a template. `collisions` makes another one when it is taken.
 ///
@@ -18,6 +20,14 @@ pub fn template_hash(template: &PodTemplateSpec, collisions: Option<i32>) -> Str
     let letter =
         |digit: u8| ALPHABET.get(usize::from(digit) % ALPHABET.len()).copied().map_or('b', char::from);
     sum.to_string().bytes().map(letter).collect()
+}
+
+/// The name of a Deployment's ReplicaSet. A long name is cut to leave room for the hash.
+pub fn replica_set_name(deployment: &str, hash: &str) -> String {
+    let room = MAX_NAME_LENGTH.saturating_sub(hash.len() + 1);
+    let prefix = deployment.get(..room).unwrap_or(deployment);
+    // A dot before a dash is not valid.
+    format!("{}-{hash}", prefix.trim_end_matches('.'))
 }
 
 /// The `pod-template-hash` of the pods that a Deployment rolls out. Its status does not name their ReplicaSet.

@@ -8,7 +8,7 @@ use crate::Readiness::{self, Failed, InProgress, Ready};
 use crate::fields::{condition_with, explain, group_kind, is, is_deleted, is_set, items, number, text};
 use crate::object::NOT_OBSERVED;
 use crate::pod::{ContainerProblem, pod_readiness, worst_container_problem};
-use crate::template::newest_hash;
+use crate::template::{newest_hash, replica_set_name};
 
 const TEMPLATE_HASH: &str = "/metadata/labels/pod-template-hash";
 
@@ -35,7 +35,7 @@ pub fn owns(object: &Value, pod: &Value) -> bool {
         items(pod, "/metadata/ownerReferences").iter().find(|owner| is_set(owner, "/controller"));
     match (controller.map(|owner| (text(owner, "/kind"), text(owner, "/name"))), kind) {
         (Some(owner), "Deployment") => {
-            owner == ("ReplicaSet", format!("{name}-{}", text(pod, TEMPLATE_HASH)).as_str())
+            owner == ("ReplicaSet", replica_set_name(name, text(pod, TEMPLATE_HASH)).as_str())
         }
         (Some(owner), _) => owner == (kind, name),
         (None, "Deployment") => !text(pod, TEMPLATE_HASH).is_empty(),

@@ -134,16 +134,22 @@ impl Controller {
             self.delete(cron_job, job).await?;
         }
         let mut status = plan.status;
-        if let Some(due) = plan.start
-            && let Some(job) = self.start(key, cron_job, due).await?
-        {
-            let before = status.or_else(|| cron_job.status.clone()).unwrap_or_default();
-            status = Some(started(&before, &job, due));
+        let mut refusal = None;
+        if let Some(due) = plan.start {
+            match self.start(key, cron_job, due).await {
+                Ok(Some(job)) => {
+                    let before = status.or_else(|| cron_job.status.clone()).unwrap_or_default();
+                    status = Some(started(&before, &job, due));
+                }
+                Ok(None) => {}
+                // The status must follow the earlier jobs even while a quota refuses the next one.
+                Err(error) => refusal = Some(error),
+            }
         }
-        match status {
-            Some(status) => self.write_status(key, cron_job, &status).await,
-            None => Ok(()),
+        if let Some(status) = status {
+            self.write_status(key, cron_job, &status).await?;
         }
+        refusal.map_or(Ok(()), Err)
     }
 
     /// Starts the job of a time; returns it, also where it was started before.

@@ -82,6 +82,10 @@ pub(crate) fn is_scheduled(job: &Job) -> bool {
     job.metadata.annotations.as_ref().is_some_and(|notes| notes.contains_key(SCHEDULED))
 }
 
+fn scheduled_time(job: &Job) -> Option<Timestamp> {
+    job.metadata.annotations.as_ref()?.get(SCHEDULED)?.parse().ok()
+}
+
 /// How a job has ended: `Complete` or `Failed`.
 fn end(job: &Job) -> Option<&str> {
     let conditions = job.status.as_ref()?.conditions.as_deref()?;
@@ -210,6 +214,11 @@ fn start(observed: &Observed<'_>, spec: &CronJobSpec, status: &mut CronJobStatus
         return;
     };
     plan.again = until(schedule.next(due, &zone), now);
+    // The write of the status may have failed after the job was created. `Replace` must not run that job a second time.
+    if jobs.iter().any(|job| scheduled_time(job) == Some(due)) {
+        status.last_schedule_time = Some(Time(due));
+        return;
+    }
     if let Some(node) = awaited_node(cron_job, *site, nodes) {
         let text = format!("Not starting job because node {node} is offline and no other can run its pods");
         return plan.event(true, NODE_OFFLINE, text);

@@ -171,3 +171,15 @@ fn no_job_is_started_or_replaced_for_an_offline_node_and_one_when_it_is_back() {
     assert_eq!(offline.again.unwrap().as_secs(), 60);
     assert_eq!(decide("True").start, at("2026-01-01T05:00:00Z"));
 }
+
+#[test]
+fn a_job_that_the_status_has_missed_is_recorded_and_not_replaced() {
+    for policy in ["Allow", "Forbid", "Replace"] {
+        let unaware = cron_job(json!({"schedule": "30 * * * *", "concurrencyPolicy": policy}), json!({}));
+        let plan = decide(&unaware, vec![job("made", None, 30)], "2026-01-01T00:30:05Z");
+        assert!(plan.start.is_none() && plan.delete.is_empty(), "{policy}");
+        let status = plan.status.unwrap();
+        assert_eq!(status.last_schedule_time.map(|time| time.0), at("2026-01-01T00:30:00Z"));
+        assert_eq!(status.active.unwrap().len(), 1);
+    }
+}

@@ -85,7 +85,7 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
                     deployment.status.as_ref().and_then(|s| s.collision_count),
                 );
                 let name = deployment.metadata.name.as_deref().unwrap_or_default();
-                let mut set = Set::new(format!("{name}-{hash}"));
+                let mut set = Set::new(sampan_readiness::replica_set_name(name, &hash));
                 set.make_newest(deployment, revision);
                 set.resize(0, limits.replicas, limits.surge);
                 set

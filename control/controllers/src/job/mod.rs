@@ -226,7 +226,10 @@ impl Controller {
     async fn free(&self, key: &ObjectKey) -> Result<Next, ControllerError> {
         let _turn = self.stand_ins.turn(&key.namespace).await;
         let Some(pod) = self.pods.get(key).filter(|pod| is_held(pod)) else { return Ok(Next::Wait) };
-        if job_of(&pod, &self.jobs).is_some() {
+        // A controller of another kind may use the same finalizer to count its own pods.
+        let is_foreign =
+            controller_of(&pod.metadata).is_some() && controller_key::<Job>(&pod.metadata).is_none();
+        if is_foreign || job_of(&pod, &self.jobs).is_some() {
             return Ok(Next::Wait);
         }
         // The cache of jobs may be late.

@@ -115,9 +115,10 @@ impl Workload {
         match self {
             // A ReplicaSet that the share lacks has its Deployment's name in its own.
             Self::Deployment(share) => {
-                let parent = controller.name.rsplit_once('-').map(|(parent, _)| parent);
-                let is_sibling =
-                    controller.kind == "ReplicaSet" && parent == share.deployment.metadata.name.as_deref();
+                let parent = share.deployment.metadata.name.as_deref().unwrap_or_default();
+                let hash = controller.name.rsplit('-').next().unwrap_or_default();
+                let is_sibling = controller.kind == "ReplicaSet"
+                    && controller.name == sampan_readiness::replica_set_name(parent, hash);
                 is_sibling || share.sets.iter().any(|set| is_controller(&set.metadata))
             }
             Self::CronJob(_, jobs) => jobs.iter().any(|job| is_controller(&job.metadata)),

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use sampan_client::CachedPod;
 
 use super::identity::claims;
+use crate::ownership::controller_of;
 use crate::pod_control::reference;
 use sampan_client::shared::Watched;
 
@@ -65,13 +66,18 @@ pub(super) fn changes(
     held: &ClaimsByName,
 ) -> Vec<Change> {
     let (set_owner, pod_owner) = (owner(set), owner(pod));
-    let (wanted, unwanted) = match claim_owner(set, is_surplus) {
-        ClaimOwner::Nobody => (None, vec![&set_owner, &pod_owner]),
-        ClaimOwner::Set => (Some(&set_owner), vec![&pod_owner]),
-        ClaimOwner::Pod => (Some(&pod_owner), vec![&set_owner]),
-    };
     let change = |name: String| {
         let claim = held.get(&name)?.clone();
+        // The retention policy must not delete a claim that another object controls.
+        let controller = controller_of(&claim.metadata);
+        let is_foreign =
+            controller.is_some_and(|other| other.uid != set_owner.uid && other.uid != pod_owner.uid);
+        let policy = if is_foreign { ClaimOwner::Nobody } else { claim_owner(set, is_surplus) };
+        let (wanted, unwanted) = match policy {
+            ClaimOwner::Nobody => (None, vec![&set_owner, &pod_owner]),
+            ClaimOwner::Set => (Some(&set_owner), vec![&pod_owner]),
+            ClaimOwner::Pod => (Some(&pod_owner), vec![&set_owner]),
+        };
         let owners = claim.metadata.owner_references.as_deref().unwrap_or_default();
         let has = |owner: &OwnerReference| owners.iter().any(|held| held.uid == owner.uid);
         let add = wanted.filter(|owner| !has(owner)).cloned();

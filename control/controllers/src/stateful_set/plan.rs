@@ -260,7 +260,7 @@ impl<'a> View<'a> {
         let mut current = &current.name;
         let is_done =
             [replicas, ready, updated].iter().all(|count| *count == self.spec.replicas.unwrap_or(1));
-        if is_done && self.strategy() != Some("OnDelete") {
+        if is_done {
             (kept, current) = (updated, &update.name);
         }
         let some = |count: i32| Some(count).filter(|count| *count != 0);

@@ -200,6 +200,17 @@ fn volumes_go_with_pods_or_with_the_set_where_that_is_asked_for() {
 }
 
 #[test]
+fn a_claim_that_another_object_controls_gets_no_further_owner() {
+    let mut world = World::new(json!({"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}));
+    let owners =
+        json!([{"apiVersion": "a.example/v1", "kind": "Boat", "name": "b", "uid": "b", "controller": true}]);
+    let claim = json!({"metadata": {"name": "data-db-0", "ownerReferences": owners}});
+    world.claims.push(serde_json::from_value(claim).unwrap());
+    world.settle("", |_| {});
+    assert_eq!(json!(world.claims[0].metadata.owner_references), owners);
+}
+
+#[test]
 fn parallel_sets_do_not_wait() {
     let mut world = World::new(json!({"podManagementPolicy": "Parallel"}));
     world.step();
@@ -254,6 +265,10 @@ fn on_delete_leaves_pods_until_they_are_deleted() {
     world.end(&deleted);
     world.settle("", |_| {});
     assert_eq!(world.revisions(), ["v1", "v2", "v1"]);
+    assert_eq!(world.step().status.current_revision.unwrap(), "v1");
+    world.pods.clear();
+    world.settle("", |_| {});
+    assert_eq!(world.step().status.current_revision.unwrap(), "v2");
 }
 
 #[test]

@@ -79,3 +79,13 @@ async fn a_name_that_is_taken_is_avoided() {
     let held = cluster.api::<Deployment>().get("web").await.unwrap();
     assert_eq!(held.status.unwrap().collision_count, Some(1));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deployment_with_the_longest_name_gets_its_pods() {
+    let cluster = cluster().await;
+    let mut long = deployment("v1");
+    long["metadata"]["name"] = json!("w".repeat(253));
+    let created = cluster.create::<Deployment>(long).await;
+    cluster.pods_once(3).await;
+    assert!(sampan_readiness::owns(&json!(created), &json!(cluster.pods().await[0])));
+}

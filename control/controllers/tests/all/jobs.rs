@@ -111,3 +111,46 @@ async fn jobs_are_counted_by_quotas_and_free_them_when_they_are_deleted() {
     cluster.api::<Job>().delete("j", &DeleteParams::background()).await.unwrap();
     used("0").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_of_another_controller_keeps_the_finalizer_of_jobs() {
+    let cluster = cluster().await;
+    let owner =
+        json!({"apiVersion": "a.example/v1", "kind": "Batch", "name": "b", "uid": "b", "controller": true});
+    for (name, owners) in [("foreign", json!([owner])), ("orphan", json!([]))] {
+        let metadata = json!({"name": name, "ownerReferences": owners, "finalizers": ["batch.kubernetes.io/job-tracking"]});
+        cluster
+            .create::<Pod>(
+                json!({"metadata": metadata, "spec": {"containers": [{"name": "c", "image": "i"}]}}),
+            )
+            .await;
+    }
+    let is_free = async |name: &str| cluster.api::<Pod>().get(name).await.unwrap().finalizers().is_empty();
+    until("a free orphan", async || is_free("orphan").await.then_some(())).await;
+    assert!(!is_free("foreign").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_suspended_job_without_work_is_complete() {
+    let cluster = cluster().await;
+    cluster.create::<Job>(job("done", json!({"suspend": true, "completions": 0}))).await;
+    condition(&cluster, "Complete").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cron_job_keeps_its_status_current_while_a_quota_refuses_its_jobs() {
+    let cluster = cluster().await;
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"count/jobs.batch": "0"}}});
+    cluster.create::<ResourceQuota>(quota).await;
+    until("a quota in force", async || cluster.api::<ResourceQuota>().get("q").await.unwrap().status?.used)
+        .await;
+    let spec = json!({"schedule": "0 0 1 1 *", "jobTemplate": {"spec": job("done", json!({}))["spec"]}});
+    cluster.create::<CronJob>(json!({"metadata": {"name": "c"}, "spec": spec})).await;
+    let api = cluster.api::<CronJob>();
+    let stale = json!({"status": {"lastScheduleTime": "2024-01-01T00:00:00Z", "active": [{"name": "gone", "uid": "gone"}]}});
+    api.patch_status("c", &PatchParams::default(), &Patch::Merge(stale)).await.unwrap();
+    until("no active job", async || {
+        api.get("c").await.unwrap().status.filter(|status| status.active.is_none())
+    })
+    .await;
+}

@@ -2,9 +2,7 @@
 
 use sampan_api::defaults::fill::{self, Object, child, made};
 
-use crate::replicas::defaults::template;
-
-/// Sets the defaults. In the job template only the pod template is defaulted: the rest is when a job is created.
+/// Sets the defaults. The fields of the job's own spec get theirs only when a job is created.
 pub(crate) fn apply(object: &mut Object) {
     let Some(spec) = made(object, "spec") else { return };
     fill::zero(spec, "concurrencyPolicy", "Allow");
@@ -12,6 +10,21 @@ pub(crate) fn apply(object: &mut Object) {
     fill::absent(spec, "successfulJobsHistoryLimit", 3);
     fill::absent(spec, "failedJobsHistoryLimit", 1);
     if let Some(job) = child(spec, "jobTemplate").and_then(|template| child(template, "spec")) {
-        template(job);
+        crate::job::defaults::nested(job);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn a_condition_of_a_failure_policy_needs_no_status() {
+        let policy =
+            json!({"rules": [{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]}]});
+        let mut object = json!({"spec": {"jobTemplate": {"spec": {"podFailurePolicy": policy}}}});
+        super::apply(object.as_object_mut().unwrap());
+        let rule = &object["spec"]["jobTemplate"]["spec"]["podFailurePolicy"]["rules"][0];
+        assert_eq!(rule["onPodConditions"][0]["status"], "True");
     }
 }

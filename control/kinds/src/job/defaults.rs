@@ -21,6 +21,11 @@ pub(crate) fn apply(object: &mut Object) {
     fill::absent(spec, "manualSelector", false);
     let replace = if absent(spec, "podFailurePolicy") { "TerminatingOrFailed" } else { "Failed" };
     fill::absent(spec, "podReplacementPolicy", replace);
+    nested(spec);
+}
+
+/// Sets the defaults below a job's spec, which a CronJob's template gets too.
+pub(crate) fn nested(spec: &mut Object) {
     if let Some(policy) = fill::child(spec, "podFailurePolicy") {
         for rule in each(policy, "rules") {
             each(rule, "onPodConditions").for_each(|pattern| fill::zero(pattern, "status", "True"));
