@@ -28,7 +28,7 @@ use sampan_base::error::{CommandError, WithContext};
 use sampan_base::features::{DASHBOARD, ETCD, LINUX_CONTAINERS};
 use sampan_base::mode::Mode;
 
-/// The kubelet port of a server whose API listens on all addresses.
+/// The kubelet port of a server whose API listens on all addresses, and of an agent whose link is not metered.
 const KUBELET_PORT: u16 = 10250;
 /// The defaults of `--https-listen-port` and `--cluster-cidr`.
 pub const API_PORT: u16 = 6443;
@@ -386,9 +386,14 @@ impl AgentSettings {
         if args.link_keep_alive.is_some() && !metered {
             return Err(CommandError::new("--link-keep-alive needs --link metered"));
         }
+        let mut node = NodeSettings { metered, ..NodeSettings::new(Mode::Agent, args.node)? };
+        // Anyone who reaches the port can make the node ask a server about a token, which a data plan would pay for.
+        if !metered {
+            node.kubelet_port.get_or_insert(KUBELET_PORT);
+        }
         Ok(Self {
             keep_alive: args.link_keep_alive,
-            node: NodeSettings { metered, ..NodeSettings::new(Mode::Agent, args.node)? },
+            node,
             join: Join::new(args.join)?,
             unique_name,
             local_port: args.local_listen_port,
@@ -489,6 +494,21 @@ fn taints(given: &[String]) -> Result<Vec<Taint>, CommandError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_agent_has_the_kubelet_port_unless_its_link_is_metered() {
+        for (flags, expected) in [
+            ("", Some(10250)),
+            ("--kubelet-port 0", Some(0)),
+            ("--link metered", None),
+            ("--link metered --kubelet-port 9100", Some(9100)),
+        ] {
+            let line = format!("sampan agent --node-name a --node-ip 127.0.0.1 {flags}");
+            let cli: crate::args::Cli = clap::Parser::parse_from(line.split_whitespace());
+            let crate::args::Command::Agent(args) = cli.command else { panic!("{line}") };
+            assert_eq!(AgentSettings::new(args).unwrap().node.kubelet_port, expected, "{line}");
+        }
+    }
 
     #[test]
     fn taints_and_labels_are_checked() {

@@ -59,7 +59,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "PORT")]
     pub ingress_https_port: Option<u16>,
     /// Port of this node for scrapers of its metrics (HTTPS); 0: none. If it is in use, a free one is taken
-    /// [default: 10250 if this machine serves the API on all addresses, else none]
+    /// [default: 10250 if this machine serves the API on all addresses or is an agent without a metered link, else none]
     #[arg(long, value_name = "PORT")]
     pub kubelet_port: Option<u16>,
     /// Load balancers that begin their connections to ingresses with a PROXY protocol header
