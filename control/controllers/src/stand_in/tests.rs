@@ -270,3 +270,20 @@ fn a_run_waits_while_its_node_is_under_pressure() {
     let decision = given.decide(Vec::new(), None);
     assert!(decision.divergence.share.workload.has_open_jobs() && decision.pods.is_empty());
 }
+
+#[test]
+fn a_node_keeps_its_working_daemon_while_other_nodes_may_have_a_broken_version() {
+    let version = |hash: &str| {
+        let spec = json!({"selector": {"matchLabels": {"app": "till"}}, "template": template("Always")});
+        let set = typed(json!({"metadata": metadata(), "spec": spec, "status": {}}));
+        let revision =
+            typed(json!({"metadata": {"labels": {"controller-revision-hash": hash}}, "revision": 1}));
+        Given::new(Live::DaemonSet(Arc::new(set), vec![Arc::new(revision)]), 1)
+    };
+    let mut pods = version("v1").decide(Vec::new(), None).pods;
+    pods[0].status = typed(json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}));
+    let mut next = version("v2");
+    assert!(next.decide(pods.clone(), None).has_acted);
+    next.share.has_other_nodes = true;
+    assert!(!next.decide(pods, None).has_acted);
+}
