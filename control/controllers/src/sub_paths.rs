@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{ControllerError, ignore_races};
 
 /// How long an edit waits. Helm changes the template a moment after the ConfigMap, and both belong into one rollout.
+/// It must be shorter than the kubelet's `ROLLOUT_DELAY`.
 const DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -147,7 +147,7 @@ impl PodState {
             }
             Event::SubPathsChanged { containers } => {
                 for name in containers {
-                    self.container_mut(&name).outdated = true;
+                    self.container_mut(&name).outdated = Some(now);
                 }
             }
             Event::VolumesFailed => self.volumes_failed(now),

@@ -244,13 +244,13 @@ fn stop_outdated(
 ) {
     let given = state.allocation.given.get(&container.name);
     let Some(history) = state.containers.get_mut(&container.name) else { return };
-    let takes_edits = super::sub_path_edits::restarts(pod, history);
+    let is_edit_due = super::sub_path_edits::take_due(pod, history, now, plan);
     let Some(record) = history.records.last_mut() else { return };
     if history.op.is_some() || !record.is_running() {
         return;
     }
     let restarts = restart::container_policy(pod, role, container) != restart::Policy::Never;
-    let outdated = std::mem::take(&mut history.outdated) && restarts && takes_edits;
+    let outdated = is_edit_due && restarts;
     let name = container.name.clone();
     let then = |sure| if restarts || sure { ", will be restarted" } else { "" };
     let (why, grace) = if is_outdated(container, record) {

@@ -179,8 +179,8 @@ pub struct ContainerHistory {
     pub problems: Problems,
     /// The running container's resources.
     pub share: AppliedResources,
-    /// Whether `subPath` mounts of the running container have changed since it started.
-    pub outdated: bool,
+    /// When it was last noticed that `subPath` mounts of the running container have changed since it started.
+    pub outdated: Option<Timestamp>,
 }
 
 impl ContainerHistory {

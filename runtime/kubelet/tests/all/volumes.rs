@@ -154,7 +154,7 @@ async fn an_edit_of_a_sub_path_restarts_neither_a_job_nor_a_replica_that_serves(
         ("job", "batch/v1", "Job", &never_ready, 0),
         ("replica", "apps/v1", "ReplicaSet", &Value::Null, 0),
         ("daemon", "apps/v1", "DaemonSet", &Value::Null, 0),
-        ("unready", "apps/v1", "StatefulSet", &never_ready, 2),
+        ("unready", "apps/v1", "StatefulSet", &never_ready, 1),
     ];
     for (name, version, kind, probe, _) in cases {
         let volumes = json!([{ "name": "cfg", "configMap": { "name": "cfg" } }]);
@@ -169,11 +169,10 @@ async fn an_edit_of_a_sub_path_restarts_neither_a_job_nor_a_replica_that_serves(
         node.phase(name, "Running").await;
     }
     let restarts = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"].as_i64().unwrap();
-    // By the second restart, the other pods have long seen the first edit.
-    for count in [1, 2] {
-        node.api.edit("configmaps", "ns", "cfg", |map| map["data"]["k"] = json!(count.to_string()));
-        node.until("unready", "a restart", |pod| restarts(pod) == count).await;
-    }
+    let edited = std::time::Instant::now();
+    node.api.edit("configmaps", "ns", "cfg", |map| map["data"]["k"] = json!("v2"));
+    node.until("unready", "a restart", |pod| restarts(pod) == 1).await;
+    assert!(edited.elapsed().as_secs() > 5, "the controller needs five seconds to change the template");
     for (name, .., expected) in cases {
         assert_eq!(restarts(&node.phase(name, "Running").await), expected, "{name}");
     }
