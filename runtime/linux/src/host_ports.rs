@@ -6,15 +6,15 @@
 //! addresses are local to the machine.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use sampan_cri::{ContainerConfig, RuntimeError, SandboxConfig};
-use sampan_http::buffers::copy::{IDLE_CONNECTION, copy_bidirectional, with_buffer};
-use sampan_http::buffers::{Allowance, Pools, Reservation, socket};
+use sampan_http::buffers::copy::{IDLE_CONNECTION, copy_bidirectional};
+use sampan_http::buffers::{Allowance, Pools, Reservation, datagrams, socket};
 use sampan_resources::ports::Transport;
 use sampan_resources::{Consumer, Lease};
 use sampan_util::backoff::Backoff;
@@ -59,13 +59,6 @@ impl PortMapping {
         at.iter().map(|address| (SocketAddr::new(*address, port), pod)).collect()
     }
 }
-
-/// How long after the pod's last datagram to a client the client's socket is closed.
-const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The largest number of clients that one UDP port serves at a time.
-const MAX_UDP_CLIENTS: usize = 4096;
-/// The length in bytes of the longest datagram.
-const MAX_DATAGRAM_BYTES: usize = 65_536;
 
 /// The host ports of a container, and the container's ports to which they lead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -130,9 +123,7 @@ impl HostPorts {
             }
             for (from, pod) in port_mappings.udp.iter().flat_map(|lead| lead.pairs(at)) {
                 let policy = policy.clone();
-                sockets.spawn(async move {
-                    relay(Arc::new(bound(from, UdpSocket::bind).await), pod, policy).await
-                });
+                sockets.spawn(async move { relay(bound(from, UdpSocket::bind).await, pod, policy).await });
             }
         }
     }
@@ -208,74 +199,10 @@ async fn forward_connection(
     }
 }
 
-/// Forwards datagrams to the pod. Each client has its own socket to the pod, over which the pod's responses return.
-async fn relay(socket: Arc<UdpSocket>, pod: SocketAddr, policy: Policy) {
-    let mut clients: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
-    let (mut answers, share) = (JoinSet::new(), sampan_resources::limits::descriptors().share());
-    let (mut buffer, allowance) = (vec![0; MAX_DATAGRAM_BYTES], Pools::of(Consumer::Traffic).allowance());
-    loop {
-        tokio::select! {
-            received = socket.recv_from(&mut buffer) => {
-                // An error means that an earlier response did not reach its client.
-                let Ok((length, client)) = received else { continue };
-                if !policy.allows(client.ip(), pod, Transport::Udp).await {
-                    continue;
-                }
-                let known = clients.get(&client).cloned();
-                if known.is_none() && clients.len() >= MAX_UDP_CLIENTS {
-                    continue;
-                }
-                let to = match known {
-                    Some(known) => known,
-                    None => {
-                        let memory = allowance.connections().take(IDLE_CONNECTION / 2);
-                        let Some(leases) = share.take(1).zip(memory) else { continue };
-                        let Ok(new) = connect_to_pod(pod).await else { continue };
-                        let new = Arc::new(new);
-                        clients.insert(client, new.clone());
-                        let answering = forward_responses(socket.clone(), new.clone(), client);
-                        let policy = policy.clone();
-                        answers.spawn(async move {
-                            tokio::select! {
-                                () = answering => {}
-                                () = policy.until_forbidden(client.ip(), pod, Transport::Udp) => {}
-                            }
-                            (client, leases)
-                        });
-                        new
-                    }
-                };
-                // A datagram that cannot be sent is lost, as on any network.
-                drop(to.send(buffer.get(..length).unwrap_or_default()).await);
-            }
-            Some(Ok((client, _))) = answers.join_next() => drop(clients.remove(&client)),
-        }
-    }
-}
-
-async fn connect_to_pod(pod: SocketAddr) -> std::io::Result<UdpSocket> {
-    let any: IpAddr = if pod.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(pod).await?;
-    Ok(socket)
-}
-
-/// Forwards the pod's responses to a client, until there were none for a while.
-async fn forward_responses(to: Arc<UdpSocket>, from: Arc<UdpSocket>, client: SocketAddr) {
-    // An idle client holds no buffer.
-    let receive = || {
-        with_buffer(|buffer| {
-            let length = from.try_recv(buffer)?;
-            Ok::<_, std::io::Error>(buffer.get(..length).unwrap_or_default().to_vec())
-        })
-    };
-    while let Ok(Ok(())) = tokio::time::timeout(UDP_IDLE_TIMEOUT, from.readable()).await {
-        match receive() {
-            Ok(datagram) => drop(to.send_to(&datagram, client).await),
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-            Err(_) => return,
-        }
-    }
+/// Forwards datagrams to the pod, and its responses back.
+async fn relay(socket: UdpSocket, pod: SocketAddr, policy: Policy) {
+    let allows = |client: SocketAddr| policy.allows(client.ip(), pod, Transport::Udp);
+    datagrams::relay(socket, pod, sampan_resources::limits::descriptors().share(), &allows).await;
 }
 
 #[cfg(test)]
