@@ -6,6 +6,7 @@
 mod app;
 mod broker;
 mod cron;
+mod deadline;
 mod engine;
 mod exports;
 mod http;

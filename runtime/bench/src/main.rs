@@ -5,6 +5,7 @@
 
 mod api;
 mod application;
+mod cpu;
 mod density;
 mod disk;
 mod exec;
@@ -159,6 +160,8 @@ enum Section {
     Messages,
     /// Programs, their compilation and CPU limits beside wasmtime; needs wasmtime and --program
     Wasmtime,
+    /// Shares of a busy core, and the cost of containers at their CPU limit; run it with `taskset -c 0`
+    Cpu,
     Density,
     /// Linux pods beside `ctr run`; needs root, containerd and busybox-static
     Linux,
@@ -251,6 +254,7 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
             let wasm_pods = args.density.first().copied().unwrap_or(0);
             linux::run(&args.sampan, args.idle_seconds, (args.linux_pods, wasm_pods)).await
         }
+        Section::Cpu => cpu::run(&args.sampan, args.load_seconds).await,
         Section::Logs => log_flood::run(&args.sampan).await,
         Section::Flash => {
             let writeback = std::time::Duration::from_secs(args.flash_writeback);

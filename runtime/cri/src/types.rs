@@ -131,7 +131,7 @@ pub struct Device {
 pub struct ContainerResources {
     /// `limits.cpu` in thousandths of a core; `None`: no limit.
     pub cpu_limit_millis: Option<u64>,
-    /// `requests.cpu` in thousandths of a core: the weight among containers without a limit.
+    /// `requests.cpu` in thousandths of a core: the weight on busy cores.
     pub cpu_request_millis: Option<u64>,
     /// `limits.memory` in bytes; `None`: only the node's budget.
     pub memory_limit_bytes: Option<u64>,
@@ -348,3 +348,8 @@ pub enum ContainerEvent {
 /// The extension of an HTTP request that a probe passes to a handler in this process. No client can set it.
 #[derive(Clone, Copy, Debug)]
 pub struct ProbeRequest;
+
+/// Marks the response of an HTTP handler in this process that had no room for the request. It is the runtime's, and says
+/// nothing about the guest's health.
+#[derive(Clone, Copy, Debug)]
+pub struct HandlerBusy;

@@ -213,7 +213,12 @@ impl CompositeRuntime {
         }
         let wasm = match pod.wasm {
             Some(wasm) => wasm,
-            None => self.wasm.run_sandbox(pod.config).await?,
+            None => {
+                let resources = pod.config.linux.cgroup.as_ref().map(|cgroup| cgroup.resources);
+                let wasm = self.wasm.run_sandbox(pod.config).await?;
+                self.wasm.update_sandbox_resources(&wasm, resources.unwrap_or_default()).await?;
+                wasm
+            }
         };
         self.with(id, |pod| pod.wasm = Some(wasm.clone()))?;
         self.wasm.create_container(&wasm, config).await
@@ -291,6 +296,9 @@ impl ContainerRuntime for CompositeRuntime {
         resources: ContainerResources,
     ) -> Result<(), RuntimeError> {
         let _turn = self.lock_pod(id).await?;
+        if let Some(wasm) = self.with(id, |pod| pod.wasm.clone())? {
+            self.wasm.update_sandbox_resources(&wasm, resources).await?;
+        }
         let outdated = self.with(id, |pod| {
             pod.config.linux.cgroup.as_mut()?.resources = resources;
             pod.applied.take_if(|applied| *applied != resources);

@@ -54,11 +54,6 @@ const POD: &[Row] = &[
     Row(&["hostUsers"], UsageCondition::False, NO_EFFECT),
     Row(&["shareProcessNamespace"], UsageCondition::True, NO_EFFECT),
     Row(
-        &["resources", "limits"],
-        UsageCondition::Filled,
-        "applies to each WebAssembly container separately, not to their sum",
-    ),
-    Row(
         &["resourceClaims"],
         UsageCondition::Filled,
         "no device driver (DRA) runs in this cluster: the pod stays pending",

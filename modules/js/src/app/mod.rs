@@ -387,7 +387,7 @@ impl App {
     fn wait(&mut self, time: Duration, stop: Option<&sampan_guest::net::Pollable>) {
         let now = Instant::now();
         let ticks = self.versions.all().filter_map(|version| version.script.next_tick(now));
-        let deadlines = ticks.chain(self.fetches.iter().map(|(.., fetch)| fetch.deadline));
+        let deadlines = ticks.chain(self.fetches.iter().map(|(.., fetch)| fetch.deadline.instant()));
         let time = deadlines.map(|at| at.saturating_duration_since(now)).fold(time, Duration::min);
         let mut events = self.server.as_ref().map(Server::events).unwrap_or_default();
         self.fetches.iter().for_each(|(.., fetch)| fetch.add_events(&mut events));

@@ -17,6 +17,7 @@ use super::heap::Usage;
 use super::sqlite::Databases;
 use super::value::{Arguments, Plain};
 use super::{Action, CallId, Limits, Operation, crypto};
+use crate::deadline::Deadline;
 use crate::http::Outgoing;
 use crate::packed;
 use crate::source::Source;
@@ -44,7 +45,7 @@ pub struct Host {
     pub zones: Rc<Zones>,
     pub heap: Rc<Usage>,
     /// When the running code is interrupted.
-    pub deadline: Cell<Instant>,
+    pub deadline: Cell<Deadline>,
     pub is_interrupted: Cell<bool>,
     /// The call for which the code runs: the one that has started the operation that has woken it.
     pub current: Cell<Option<CallId>>,
@@ -59,7 +60,7 @@ pub struct State {
     /// The bytes of the messages among the actions.
     pub published: usize,
     /// The deadlines of the calls in progress.
-    pub calls: BTreeMap<CallId, Instant>,
+    pub calls: BTreeMap<CallId, Deadline>,
     pub operations: BTreeMap<Operation, Pending>,
     /// Rejected promises without a handler so far: a hash of each, and its error.
     pub rejections: Vec<(u64, String)>,
@@ -109,7 +110,7 @@ impl Host {
             "maxBytes" => return Ok(Plain::Number(self.limits.body_bytes() as f64)),
             "rollBack" => self.databases.borrow_mut().roll_back(&arguments.text()?),
             // QuickJS checks the time only after thousands of steps, which is long if each of them waits for the disk.
-            _ if Instant::now() > self.deadline.get() => return Err(self.limits.busy_error()),
+            _ if self.deadline.get().has_passed(Instant::now()) => return Err(self.limits.busy_error()),
             "log" => log(&arguments.text()?, arguments.text()?),
             "offset" => {
                 let time = arguments.number()?;
@@ -155,10 +156,10 @@ impl Host {
     fn use_database(&self, name: &str, mut arguments: Arguments) -> Result<Plain, String> {
         let databases = &mut *self.databases.borrow_mut();
         let database = arguments.text()?;
-        let began = Instant::now();
+        let began = Deadline::after(Duration::ZERO);
         let opened = databases.open(&database);
         // The node may have compiled SQLite meanwhile, which takes minutes on a small one and is not the script's fault.
-        self.extend_deadlines(began.elapsed());
+        self.extend_deadlines(began.instant().elapsed());
         opened?;
         match name {
             "execute" => return databases.execute(&database, &arguments.text()?, arguments.0.collect()),
@@ -170,9 +171,9 @@ impl Host {
     }
 
     fn extend_deadlines(&self, time: Duration) {
-        self.deadline.set(self.deadline.get() + time);
+        self.deadline.set(self.deadline.get().extended(time));
         for deadline in self.state.borrow_mut().calls.values_mut() {
-            *deadline += time;
+            *deadline = deadline.extended(time);
         }
     }
 

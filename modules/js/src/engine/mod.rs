@@ -30,6 +30,7 @@ use self::heap::{Heap, Usage};
 use self::host::{Host, library_code};
 use self::imports::{BUILT_IN, Imports};
 pub use self::value::{Arguments, Plain};
+use crate::deadline::Deadline;
 use crate::http::Outgoing;
 use crate::source::Source;
 use crate::zone::Zones;
@@ -107,7 +108,7 @@ impl Script {
             limits,
             zones,
             heap,
-            deadline: Cell::new(Instant::now()),
+            deadline: Cell::new(Deadline::after(Duration::ZERO)),
             is_interrupted: Cell::default(),
             current: Cell::default(),
             has_used_surroundings: Cell::default(),
@@ -118,7 +119,7 @@ impl Script {
         context.with(|ctx| install(&ctx, host.clone()))?;
         let watched = host.clone();
         runtime.set_interrupt_handler(Some(Box::new(move || {
-            let is_late = Instant::now() > watched.deadline.get();
+            let is_late = watched.deadline.get().has_passed(Instant::now());
             watched.is_interrupted.set(watched.is_interrupted.get() || is_late);
             is_late
         })));
@@ -154,7 +155,7 @@ impl Script {
 
     /// Starts a call of a kind that `web/runtime.js` knows. Exactly one [`Action::Finish`] follows.
     pub fn call(&mut self, call: CallId, kind: &str, values: Vec<Plain>) {
-        self.host.state.borrow_mut().calls.insert(call, Instant::now() + self.host.limits.call_timeout);
+        self.host.state.borrow_mut().calls.insert(call, Deadline::after(self.host.limits.call_timeout));
         self.enter(Some(call), kind, call.0, values);
     }
 
@@ -192,7 +193,8 @@ impl Script {
     pub fn next_tick(&self, now: Instant) -> Option<Instant> {
         let state = self.host.state.borrow();
         let actions = (!state.actions.is_empty()).then_some(now);
-        state.calls.values().copied().chain(self.first_timer().map(|(due, _)| due)).chain(actions).min()
+        let calls = state.calls.values().map(|deadline| deadline.instant());
+        calls.chain(self.first_timer().map(|(due, _)| due)).chain(actions).min()
     }
 
     pub fn take_actions(&mut self) -> Vec<Action> {
@@ -214,7 +216,7 @@ impl Script {
 
     /// Fails the calls whose deadline is not after `until`, or all.
     fn fail_calls(&self, until: Option<Instant>, why: &dyn Fn() -> String) {
-        let is_late = |deadline: &Instant| until.is_none_or(|until| *deadline <= until);
+        let is_late = |deadline: &Deadline| until.is_none_or(|until| deadline.has_passed(until));
         let late =
             || self.host.state.borrow().calls.iter().find(|(_, at)| is_late(at)).map(|(call, _)| *call);
         while let Some(call) = late() {
@@ -226,7 +228,7 @@ impl Script {
     fn enter(&mut self, owner: Option<CallId>, kind: &str, number: u64, values: Vec<Plain>) {
         if self.failure.is_none() {
             self.host.current.set(owner);
-            self.host.deadline.set(Instant::now() + self.host.limits.busy_timeout);
+            self.host.deadline.set(Deadline::after(self.host.limits.busy_timeout));
             let values =
                 [Plain::Text(kind.to_owned()), Plain::Number(number as f64)].into_iter().chain(values);
             self.failure = self.context.with(|ctx| run(&ctx, &self.host, values.collect())).err();
@@ -280,7 +282,7 @@ fn run(ctx: &Ctx<'_>, host: &Host, values: Vec<Plain>) -> Result<(), &'static st
         }
         if is_interrupted {
             interruptions += 1;
-            host.deadline.set(Instant::now() + GRACE);
+            host.deadline.set(Deadline::after(GRACE));
         }
         if is_drained {
             return Ok(());

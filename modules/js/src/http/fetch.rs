@@ -10,6 +10,7 @@ use wasip2::io::poll::Pollable;
 use wasip2::io::streams::{InputStream, OutputStream, StreamError};
 
 use super::{Outgoing, READ_BYTES, Response, encoding, is_managed, write};
+use crate::deadline::Deadline;
 
 /// Many services refuse a request without a user agent.
 const USER_AGENT: &str = "sampan-js";
@@ -24,7 +25,7 @@ pub enum FetchError {
 
 /// Streams must be dropped before their bodies.
 pub struct Fetch {
-    pub deadline: Instant,
+    pub deadline: Deadline,
     host: String,
     upload: Option<(OutputStream, OutgoingBody, Vec<u8>)>,
     download: Option<(InputStream, IncomingBody, Response)>,
@@ -36,7 +37,7 @@ impl Fetch {
         let (outgoing, body) = build(&request).map_err(|what| format!("fetch failed: invalid {what}"))?;
         let head = handle(outgoing, None).map_err(|code| failure(&request.host, &describe(&code)))?;
         let upload = body.write().ok().map(|stream| (stream, body, request.body));
-        Ok(Self { deadline: Instant::now() + timeout, host: request.host, upload, download: None, head })
+        Ok(Self { deadline: Deadline::after(timeout), host: request.host, upload, download: None, head })
     }
 
     /// The bytes of the response's body so far.
@@ -54,7 +55,7 @@ impl Fetch {
             let _ = OutgoingBody::finish(body, None);
         }
         match self.receive(max_bytes) {
-            Ok(None) if Instant::now() >= self.deadline => {
+            Ok(None) if self.deadline.has_passed(Instant::now()) => {
                 Err(FetchError::Outage(failure(&self.host, "no response within SAMPAN_JS_TIMEOUT")))
             }
             Ok(response) => Ok(response),

@@ -10,6 +10,7 @@ use wasip2::sockets::tcp::ShutdownType;
 
 use super::wire::{MAX_HEAD_BYTES, Parser};
 use super::{READ_BYTES, Request, Response, write};
+use crate::deadline::Deadline;
 use crate::engine::Limits;
 
 /// The time in which a client must send a request, or read a response.
@@ -37,6 +38,8 @@ struct Connection {
     phase: Phase,
     /// When the phase has begun.
     since: Instant,
+    /// When it is closed, unless its call is in progress.
+    deadline: Deadline,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -108,7 +111,7 @@ impl Server {
         self.connections.retain(|connection| match connection.phase {
             Phase::Calling => true,
             Phase::Closed => false,
-            phase => now - connection.since < CLIENT_TIMEOUT && (phase == Phase::Writing || !is_stopping),
+            phase => !connection.deadline.has_passed(now) && (phase == Phase::Writing || !is_stopping),
         });
     }
 
@@ -186,6 +189,7 @@ impl Server {
                 unsent,
                 phase: Phase::Reading,
                 since: now,
+                deadline: Deadline::after(CLIENT_TIMEOUT),
             });
         }
     }
@@ -221,6 +225,7 @@ impl Connection {
     fn respond(&mut self, response: &Response, now: Instant) {
         self.unsent.extend(self.parser.encode(response));
         (self.phase, self.since) = (Phase::Writing, now);
+        self.deadline = Deadline::after(CLIENT_TIMEOUT);
         self.write(now);
     }
 
@@ -231,6 +236,7 @@ impl Connection {
         match write(&self.streams.output, &mut self.unsent) {
             Ok(true) if self.phase == Phase::Writing => {
                 self.since = now;
+                self.deadline = Deadline::after(CLIENT_TIMEOUT);
                 self.phase = match (self.parser.is_last, self.parser.input.is_empty()) {
                     (true, _) => self
                         .streams

@@ -2,12 +2,13 @@
 //! file system that hangs, so no container shares them with another or with the node.
 //!
 //! Each container has the blocking pool of a tokio runtime that runs nothing else. It has threads only during calls and
-//! for a moment after them, and nothing waits for them when the container or the node ends.
+//! for a moment after them, and nothing waits for them when the container or the node ends. The container is charged for
+//! their CPU time.
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ use sampan_cri::ContainerConfig;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{oneshot, watch};
 
+use super::cpu::{CpuAccount, clock};
 use super::heap::Owner;
 
 /// The most threads of a container.
@@ -25,6 +27,8 @@ const KEEP_ALIVE: Duration = Duration::from_millis(250);
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// A workload gets no further container while its ended ones have left so many blocked threads.
 const MAX_BLOCKED: usize = 2 * MAX_THREADS;
+/// After so many of wasmtime's calls, a thread is asked for its CPU time.
+const CALLS_PER_CHARGE: usize = 16;
 
 /// See the module's description. Clones share the threads.
 #[derive(Clone)]
@@ -39,6 +43,17 @@ struct Pool {
     /// in a synchronous call, which may need a thread itself.
     abandoned_calls: watch::Sender<usize>,
     threads: Arc<AtomicUsize>,
+    cpu: Arc<OnceLock<Arc<CpuAccount>>>,
+    /// The number of wasmtime's calls so far.
+    entered_calls: AtomicUsize,
+}
+
+/// Charges what the calling thread has used since it last did so.
+fn charge_thread(cpu: &OnceLock<Arc<CpuAccount>>) {
+    let used = clock::take_uncharged();
+    if let Some(cpu) = cpu.get() {
+        cpu.charge(used);
+    }
 }
 
 impl Drop for Pool {
@@ -58,6 +73,8 @@ impl FileThreads {
         let threads = Arc::new(AtomicUsize::new(0));
         let started = threads.clone();
         let stopped = threads.clone();
+        let cpu = Arc::new(OnceLock::new());
+        let charged = cpu.clone();
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(MAX_THREADS)
             .thread_keep_alive(KEEP_ALIVE)
@@ -67,12 +84,25 @@ impl FileThreads {
                 super::guest_threads::lower_priority();
             })
             .on_thread_stop(move || {
+                charge_thread(&charged);
                 stopped.fetch_sub(1, Relaxed);
             })
             .build()?;
         let handle = runtime.handle().clone();
         let abandoned_calls = watch::Sender::new(0);
-        Ok(Self(Arc::new(Pool { runtime: Some(runtime), handle, abandoned_calls, threads })))
+        Ok(Self(Arc::new(Pool {
+            runtime: Some(runtime),
+            handle,
+            abandoned_calls,
+            threads,
+            cpu,
+            entered_calls: AtomicUsize::new(0),
+        })))
+    }
+
+    /// Charges this account for the threads' CPU time from now on.
+    pub(super) fn charge_to(&self, cpu: &Arc<CpuAccount>) {
+        self.0.cpu.get_or_init(|| cpu.clone());
     }
 
     /// Runs blocking work when a thread is free; the caller's owner is charged for what it allocates.
@@ -94,7 +124,13 @@ impl FileThreads {
     {
         let (done, result) = oneshot::channel();
         let owner = Owner::current();
-        self.spawn(Box::new(move || drop(done.send(owner.run(work)))));
+        self.spawn(Box::new(move || {
+            drop(done.send(owner.run(work)));
+            if owner == Owner::NODE {
+                // The node's own work, such as unpacking the image's files, must not start a container in debt.
+                clock::take_uncharged();
+            }
+        }));
         async { result.await.map_err(io::Error::other)? }
     }
 
@@ -109,6 +145,7 @@ impl FileThreads {
         let pool = self.0.clone();
         self.0.handle.spawn_blocking(move || {
             work();
+            charge_thread(&pool.cpu);
             drop(pool);
         });
     }
@@ -124,6 +161,11 @@ impl FileThreads {
         })
         .await;
         pending.complete();
+        // wasmtime's work does not pass `spawn`, and a thread can only read its own clock.
+        let calls = self.0.entered_calls.fetch_add(1, Relaxed).wrapping_add(1);
+        if calls.is_multiple_of(CALLS_PER_CHARGE) {
+            self.spawn(Box::new(|| {}));
+        }
         output
     }
 
@@ -223,6 +265,23 @@ mod tests {
         while pool.0.threads.load(Relaxed) != count {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+    }
+
+    #[tokio::test]
+    async fn the_container_is_charged_for_its_calls_but_not_for_the_nodes() {
+        let cpu = CpuAccount::new(&Arc::new(crate::account::cpu::Scheduler::new(1)), None);
+        let pool = FileThreads::new().unwrap();
+        pool.charge_to(&cpu);
+        let work = || {
+            clock::spin(Duration::from_millis(20));
+            Ok(())
+        };
+        pool.run(work).await.unwrap();
+        let heap = crate::account::heap::Heap::new();
+        heap.owner().poll(pool.run(work)).await.unwrap();
+        pool.enter(async { tokio::task::spawn_blocking(work).await }).await.unwrap().unwrap();
+        until_threads(&pool, 0).await;
+        assert!((40_000_000..60_000_000).contains(&cpu.used()), "{}", cpu.used());
     }
 
     #[tokio::test]

@@ -135,7 +135,7 @@ impl Drop for Heap {
 }
 
 /// Who is charged for allocations.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner(Tag);
 
 impl Owner {

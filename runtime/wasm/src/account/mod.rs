@@ -1,4 +1,5 @@
-//! The one account of all that guests hold: for each container ([`Account`]), and for all together ([`NodeAccount`]).
+//! The one account of all that guests hold: for each container ([`Account`]), for each pod ([`PodAccount`]), and for all
+//! together ([`NodeAccount`]).
 //!
 //! | what | counted by |
 //! |---|---|
@@ -7,22 +8,22 @@
 //! | descriptors, and an estimate of their buffers | [`instance`], before they are opened |
 //! | a pod's volumes in memory | [`files`], checked after each write and with the descriptors |
 //! | the connections of an HTTP handler | a heap of their own, and an allowance |
-//! | CPU time | [`cpu`], at each poll of a guest on the [`guest_threads`] |
+//! | CPU time | [`cpu`], for all [`metered`] work, connections and file threads |
 //! | threads that block on files | [`file_threads`] |
 //!
 //! Limits, statistics and eviction read this account. The buffers of a handler's connections count as its usage, but
 //! never end it: clients decide about them, so they are refused instead.
 
 mod cpu;
-mod cpu_clock;
 mod estimate;
 mod file_threads;
 mod files;
 mod guest_threads;
 pub(crate) mod heap;
 mod instance;
+mod metered;
 mod node;
-mod throttling;
+mod pod;
 mod wait_queue;
 
 use std::fmt::Display;
@@ -36,16 +37,19 @@ use sampan_util::bounded::ByteSize;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::cpu::CpuAccount;
-pub(crate) use self::cpu::{CpuMetered, yield_if_due};
+use self::cpu::{CpuAccount, CpuTask};
+pub(crate) use self::cpu::{Priority, time_waited, timeout_without_waits, yield_if_due};
 use self::estimate::Estimate;
 pub(crate) use self::file_threads::{AbandonedThreads, FileThreads, Workload};
 pub(crate) use self::files::MemoryFiles;
 pub(crate) use self::guest_threads::GuestThreads;
 use self::heap::{Heap, Owner};
 pub(crate) use self::instance::{Accounted, Idle, InstanceAccount, enforce, reserve_descriptor};
+pub(crate) use self::metered::{CpuMetered, Payer};
 pub use self::node::Budget;
 pub(crate) use self::node::NodeAccount;
+use self::node::ReclaimOutcome;
+pub(crate) use self::pod::PodAccount;
 pub(crate) use self::wait_queue::WaitQueue;
 
 /// What the kernel is assumed to hold for an open socket or file, in bytes.
@@ -65,7 +69,7 @@ pub(crate) struct Overloaded;
 
 /// Whether an instance has failed for want of room, which says nothing about its input.
 pub(crate) fn is_overload(error: &wasmtime::Error) -> bool {
-    error.is::<Overloaded>() || error.is::<wasmtime::PoolConcurrencyLimitError>()
+    error.is::<Overloaded>() || error.is::<Shortage>() || error.is::<wasmtime::PoolConcurrencyLimitError>()
 }
 
 /// What a container is short of.
@@ -74,6 +78,9 @@ pub(crate) enum Shortage {
     /// Memory within its own limit.
     #[error("the container's memory limit has no room for another instance")]
     MemoryLimit,
+    /// Memory within its pod's limit.
+    #[error("the pod's memory limit has no room for another instance")]
+    PodMemory,
     /// The node's memory.
     #[error("the node has no memory to spare for another instance")]
     NodeMemory,
@@ -125,23 +132,18 @@ struct Usage {
     charged: u64,
     /// The part of `charged` that its connections hold.
     charged_connections: u64,
+    /// The bytes that its pod's account has for this container.
+    charged_to_pod: u64,
     peak: u64,
-}
-
-impl Usage {
-    /// The bytes up to which further instances are admitted. An eighth of the limit stays free for the growth of those
-    /// that run.
-    fn admission_limit(&self) -> u64 {
-        self.limit - self.limit / 8
-    }
 }
 
 /// All that a container holds.
 pub(crate) struct Account {
     node: Arc<NodeAccount>,
+    pod: Arc<PodAccount>,
     priority: i32,
     /// Its CPU time.
-    pub cpu: CpuAccount,
+    pub cpu: Arc<CpuAccount>,
     usage: Mutex<Usage>,
     heap: Heap,
     connection_heap: Heap,
@@ -168,16 +170,20 @@ pub(crate) struct Account {
 impl Account {
     /// Opens the account of a container.
     pub(crate) fn open(
-        node: &Arc<NodeAccount>,
+        pod: &Arc<PodAccount>,
         config: &ContainerConfig,
         files: Option<Arc<MemoryFiles>>,
         threads: FileThreads,
         warn: WarningSink,
     ) -> Arc<Self> {
+        let node = &pod.node;
+        let cpu = CpuAccount::new(&node.scheduler, Some(&pod.cpu));
+        threads.charge_to(&cpu);
         let account = Arc::new(Self {
             node: node.clone(),
             priority: config.priority,
-            cpu: CpuAccount::new(&config.resources, node.scheduler.clone()),
+            pod: pod.clone(),
+            cpu,
             usage: Mutex::default(),
             heap: Heap::new(),
             connection_heap: Heap::new(),
@@ -288,7 +294,7 @@ impl Account {
         let usage = self.usage.lock();
         let each = usage.expected.bytes();
         let total = count * each + self.heap.bytes();
-        if each == 0 || total > usage.admission_limit() {
+        if each == 0 || total > self.admission_limit(&usage, Priority::Normal) {
             Err(Shortage::MemoryLimit)
         } else if total.saturating_sub(usage.request) > self.node.free() {
             Err(Shortage::NodeMemory)
@@ -359,6 +365,25 @@ impl Account {
         self.killed.cancel();
     }
 
+    /// The bytes up to which further instances are admitted. An eighth of the limit stays free for probes, and for the growth
+    /// of the instances that run.
+    fn admission_limit(&self, usage: &Usage, priority: Priority) -> u64 {
+        let limit = usage.limit.min(self.pod.room_for(usage.charged_to_pod));
+        match priority {
+            Priority::Normal => limit - limit / 8,
+            Priority::Urgent => limit,
+        }
+    }
+
+    /// Frees memory of others, for `wanted` bytes more.
+    fn reclaim_memory(&self, shortage: Shortage, wanted: u64) -> ReclaimOutcome {
+        match shortage {
+            Shortage::PodMemory => self.pod.reclaim_memory(self, wanted),
+            Shortage::NodeMemory => self.node.reclaim_memory(self, wanted),
+            _ => ReclaimOutcome::Refused,
+        }
+    }
+
     /// The bytes that count against its limit.
     fn guest_bytes(&self, usage: &Usage) -> u64 {
         usage.instance_bytes + self.heap.bytes()
@@ -372,10 +397,15 @@ impl Account {
         (usage.limit.min(self.node.budget()) / 4).max(MIN_CONNECTION_BYTES)
     }
 
-    /// Brings the node's account up to date; returns the bytes in use.
+    /// Brings the accounts of its pod and of the node up to date; returns the bytes in use.
     fn sync_with_node(&self, usage: &mut Usage) -> u64 {
         let connections = self.connection_bytes(usage);
-        let used = self.guest_bytes(usage) + connections;
+        let guests = self.guest_bytes(usage);
+        // The little that an ended container still holds must not count against its next run.
+        let in_pod = if usage.instance_bytes > 0 { guests } else { 0 };
+        self.pod.record(usage.charged_to_pod, in_pod);
+        usage.charged_to_pod = in_pod;
+        let used = guests + connections;
         self.node.record_connections(usage.charged_connections, connections);
         usage.charged_connections = connections;
         self.node.record(usage.charged, used);
@@ -415,14 +445,16 @@ impl Drop for Account {
 pub(crate) struct ConnectionAccount(Arc<Account>);
 
 impl ConnectionAccount {
-    /// Runs the connection and counts its buffers. Ends it early if it makes them grow to twice the allowance.
+    /// Runs the connection in the container's turns, and counts its buffers. Ends it early if it makes them grow to twice the
+    /// allowance.
     pub(crate) async fn run(&self, connection: impl Future<Output = ()>) {
         let account = &self.0;
         let mut connection = std::pin::pin!(connection);
+        let mut task = CpuTask::new(&account.cpu, Priority::Normal);
         std::future::poll_fn(|cx| {
             let heap = &account.connection_heap;
             let before = heap.bytes();
-            let polled = heap.owner().run(|| connection.as_mut().poll(cx));
+            let polled = task.poll(cx, |cx, _| heap.owner().run(|| connection.as_mut().poll(cx)));
             if heap.bytes() > before + DESCRIPTOR_BYTES / 2 {
                 let mut usage = account.usage.lock();
                 account.sync_with_node(&mut usage);

@@ -15,7 +15,7 @@ use sampan_engine::layout::Layout;
 use sampan_resources::{Memory, Pool, Share};
 
 use super::Account;
-use super::cpu::FairScheduler;
+use super::cpu::Scheduler;
 use super::heap::Owner;
 
 /// How long a measurement of the machine's memory is used.
@@ -87,7 +87,7 @@ pub(crate) struct NodeAccount {
     /// The CPU time of guests after which the machine is measured again, in nanoseconds.
     until_check: AtomicI64,
     accounts: Mutex<Vec<Weak<Account>>>,
-    pub(super) scheduler: Arc<FairScheduler>,
+    pub(super) scheduler: Arc<Scheduler>,
     pub(super) layout: Layout,
     pub(super) descriptors: Pool,
     pub(super) commands: Pool,
@@ -95,15 +95,15 @@ pub(crate) struct NodeAccount {
 }
 
 impl NodeAccount {
-    /// An account without containers; `commands` of them can run at the same time.
-    pub(crate) fn new(budget: Budget, layout: Layout, commands: u64) -> Self {
+    /// An account without containers; `commands` of them can run at the same time, on so many `cores`.
+    pub(crate) fn new(budget: Budget, layout: Layout, commands: u64, cores: usize) -> Self {
         Self {
             descriptors: budget.descriptors.clone(),
             commands: Pool::new(commands, 2),
             handlers: Pool::new(layout.handlers, 2),
             budget: Budget { memory: budget.memory.min(layout.memory()), ..budget },
             layout,
-            scheduler: Arc::default(),
+            scheduler: Arc::new(Scheduler::new(cores)),
             used: AtomicU64::new(0),
             connections: AtomicU64::new(0),
             machine_ceiling: Mutex::new(None),
@@ -198,7 +198,7 @@ impl NodeAccount {
         ceiling
     }
 
-    fn containers(&self) -> Vec<Arc<Account>> {
+    pub(super) fn containers(&self) -> Vec<Arc<Account>> {
         self.accounts.lock().iter().filter_map(Weak::upgrade).collect()
     }
 

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use sampan_cri::ContainerConfig;
 
-use crate::account::{CpuMetered, InstanceAccount};
+use crate::account::{CpuMetered, InstanceAccount, Priority};
 use crate::container::command_line::program_name;
+use crate::container::commands::MAIN;
 use crate::container::exit::{ABORTED, classify};
 use crate::container::{Container, Launch, Termination};
 use crate::guest::HostState;
@@ -49,7 +50,9 @@ pub(crate) async fn call(
     };
     // A panic of the host must end the container, not leave it in the running state.
     let call = AssertUnwindSafe(call).catch_unwind();
-    match CpuMetered::new(call, &container.account).await {
+    // A command beside the container's own program may be a probe.
+    let priority = if launch.number == MAIN { Priority::Normal } else { Priority::Urgent };
+    match CpuMetered::with_priority(call, &container.account, priority).await {
         Ok(result) => classify(result),
         Err(_) => Termination::Trap(ABORTED, "the host panicked while it ran this guest".to_owned()),
     }

@@ -40,6 +40,7 @@ use crate::account::{Account, FileThreads, Writer};
 use crate::fs::{self, NameFiles, Plan, Volumes};
 use crate::logs::{Log, Source};
 use crate::net::PodNet;
+use crate::net::exchanges::Exchanges;
 use crate::net::traffic::Traffic;
 use crate::outgoing::{Certificates, Client};
 use crate::record::{ContainerRecord, Records};
@@ -99,6 +100,8 @@ pub(crate) struct Container {
     pub profiler: Profiler,
     /// The requests that the container has received, if it is an HTTP handler.
     pub requests: Requests,
+    /// The connections that its guests have accepted on their own sockets.
+    pub exchanges: Exchanges,
     /// The bytes that it has received and sent.
     pub traffic: Traffic,
     /// Whether it has sessions at MQTT brokers.
@@ -165,6 +168,7 @@ impl Container {
             router: OnceLock::new(),
             profiler: Profiler::default(),
             requests: Requests::default(),
+            exchanges: Exchanges::default(),
             traffic: Traffic::default(),
             has_sessions: AtomicBool::new(false),
             succession: OnceLock::new(),
@@ -402,13 +406,14 @@ impl Container {
     }
 
     /// Waits until the container has to end, and returns the reason. A guest that can notice the stop request
-    /// gets its grace period; any other guest is ended at once.
+    /// gets its grace period; any other guest is ended as soon as it has no exchange with a client under way.
     pub(crate) async fn must_end(&self, notices: impl Fn() -> bool) -> Termination {
         let stopped = async {
             self.stop.cancelled().await;
             if notices() {
                 std::future::pending::<()>().await;
             }
+            self.exchanges.finished().await;
         };
         tokio::select! {
             biased;

@@ -12,6 +12,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
+use crate::account::Payer;
 use crate::container::Container;
 use crate::container::calls::{Callee, Depth, Destination, destination};
 use crate::container::grants::Grants;
@@ -101,7 +102,7 @@ impl WasiHttpHooks for Outgoing {
         let depth = self.depth;
         let destination = self.grants.as_ref().map(|grants| destination(grants, request.uri()));
         // wasmtime may run the request in a task of its own.
-        Box::new(self.container.account.owner().poll(async move {
+        Box::new(Payer::of(&self.container.account).poll(async move {
             match destination {
                 Some(Destination::Denied) => return Err(Error::HttpRequestDenied),
                 Some(Destination::Inside(callee)) => {

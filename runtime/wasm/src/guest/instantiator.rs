@@ -10,7 +10,7 @@ use wasmtime::component::Instance;
 use super::instance::InstanceContext;
 use super::program::Program;
 use super::{Guest, HostState};
-use crate::account::{InstanceAccount, Shortage, WaitQueue};
+use crate::account::{InstanceAccount, Priority, Shortage, WaitQueue};
 use crate::container::{Container, Launch};
 use crate::record::Records;
 use crate::stdio::Stdin;
@@ -62,13 +62,26 @@ impl Instantiator {
     ///
     /// # Errors
     /// What the container is short of.
-    pub(crate) fn try_reserve(&self, launch: &Launch) -> Result<InstanceAccount, Shortage> {
-        InstanceAccount::handler(&self.container.account, launch.descriptors())
+    pub(crate) fn try_reserve(
+        &self,
+        launch: &Launch,
+        priority: Priority,
+    ) -> Result<InstanceAccount, Shortage> {
+        InstanceAccount::handler(&self.container.account, launch.descriptors(), priority)
     }
 
     /// Waits until another instance fits.
-    pub(crate) async fn wait_for_room(&self, launch: &Launch) -> InstanceAccount {
-        self.wait_queue.until(&self.container.account, || self.try_reserve(launch)).await
+    ///
+    /// # Errors
+    /// When an urgent one does not fit soon.
+    pub(crate) async fn wait_for_room(
+        &self,
+        launch: &Launch,
+        priority: Priority,
+    ) -> Result<InstanceAccount, Shortage> {
+        self.wait_queue
+            .with_priority(&self.container.account, priority, || self.try_reserve(launch, priority))
+            .await
     }
 
     /// What an instance is created from: it has no input, and writes to the container's log.
@@ -87,7 +100,7 @@ impl Instantiator {
     /// When the program is a core module, or its instantiation fails.
     pub(crate) async fn instantiate(&self) -> wasmtime::Result<(Store<Guest>, Instance)> {
         let launch = self.launch().await?;
-        let account = self.wait_for_room(&launch).await;
+        let account = self.wait_for_room(&launch, Priority::Normal).await?;
         let Some(pre) = &self.program.fastest().pre else { wasmtime::bail!("the module is not a component") };
         let mut store = self.start(&launch, account).into_store(pre.engine())?;
         let instance = pre.instantiate_async(&mut store).await?;

@@ -17,6 +17,7 @@ pub(crate) mod problems;
 pub(crate) mod program;
 pub(crate) mod sockets;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use wasmtime::component::{Resource, ResourceTable};
@@ -34,6 +35,7 @@ use crate::account::{Accounted, InstanceAccount};
 use crate::container::calls::Depth;
 use crate::container::{Container, Launch};
 use crate::net::PodNet;
+use crate::net::exchanges::Exchange;
 
 /// The versions of WASI 0.2 and 0.3 that wasmtime's linker defines.
 pub(crate) const P2_VERSION: &str = "0.2.12";
@@ -60,6 +62,8 @@ pub(crate) struct Guest {
     pub ports: sampan_resources::ports::Owner,
     /// The TCP ports on which it has listened.
     pub listening_ports: sockets::ListeningPorts,
+    /// Its accepted connections of WASI 0.3, by the numbers of their sockets.
+    accepted: BTreeMap<u32, Exchange>,
     /// Whether it has returned from its last call as an HTTP handler.
     pub has_returned: bool,
 }
@@ -94,6 +98,7 @@ impl Guest {
             account,
             ports: Default::default(),
             listening_ports: Default::default(),
+            accepted: BTreeMap::new(),
             has_returned: false,
         }
     }

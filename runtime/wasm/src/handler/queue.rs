@@ -38,14 +38,26 @@ impl<J> Queue<J> {
             return Assignment::Woken(waker);
         }
         if self.workers < max_workers {
-            self.workers += 1;
-            return Assignment::Start(job);
+            return self.start(job);
         }
         if self.waiting.len() >= max_waiting {
             return Assignment::Full(job);
         }
         self.waiting.push_back(job);
         Assignment::Waits
+    }
+
+    /// Assigns a request that must not wait behind others.
+    pub(super) fn assign_first(&mut self, job: J) -> Assignment<J> {
+        let Some((_, waker)) = self.idle.pop() else { return self.start(job) };
+        self.waiting.push_front(job);
+        Assignment::Woken(waker)
+    }
+
+    /// Assigns a request to a new instance, however many there are.
+    pub(super) fn start(&mut self, job: J) -> Assignment<J> {
+        self.workers += 1;
+        Assignment::Start(job)
     }
 
     /// The number of waiting requests.
@@ -98,8 +110,7 @@ impl<J> Queue<J> {
         if self.workers < max_workers
             && let Some(job) = self.waiting.pop_front()
         {
-            self.workers += 1;
-            return Assignment::Start(job);
+            return self.start(job);
         }
         Assignment::Waits
     }

@@ -16,11 +16,11 @@ use tokio_util::sync::CancellationToken;
 use wasmtime_wasi_http::WasiBody;
 
 use super::bodies::{BodyBudget, full, plain};
-use super::pool::{Failure, Pool};
+use super::pool::{Failure, Pool, priority};
 use super::routes::{RouteMatch, Routes};
 use super::wagi::Wagi;
 use super::{HandlerError, HandlerSettings};
-use crate::account::{Shortage, WaitQueue};
+use crate::account::{Priority, Shortage, WaitQueue};
 use crate::container::Container;
 use crate::container::calls::{Callee, Components, is_internal_host};
 use crate::guest::Instantiator;
@@ -193,17 +193,19 @@ impl ApplicationRouter {
             None => {}
         }
         request.headers_mut().remove(http::header::CONNECTION);
-        let admitted = self.wait_queue.until(&self.container.account, || self.admit());
-        let Ok(_caller) = tokio::time::timeout(self.timeout, admitted).await else {
+        let priority = priority(request.extensions());
+        let admitted =
+            self.wait_queue.with_priority(&self.container.account, priority, || self.admit(priority));
+        let Ok(Ok(_caller)) = tokio::time::timeout(self.timeout, admitted).await else {
             return failure(&Failure::Busy);
         };
         self.route(request, client).await
     }
 
-    fn admit(&self) -> Result<ExternalRequestGuard<'_>, Shortage> {
+    fn admit(&self, priority: Priority) -> Result<ExternalRequestGuard<'_>, Shortage> {
         let callers = self.callers.load(Relaxed);
         if callers > 0 && self.has_calls.load(Relaxed) {
-            if callers >= MAX_CALLERS {
+            if callers >= MAX_CALLERS && priority == Priority::Normal {
                 return Err(Shortage::Instances);
             }
             self.container.account.fits_instances((callers + 1) * INSTANCES_PER_CALLER)?;
@@ -299,6 +301,7 @@ fn failure(why: &Failure) -> Response<WasiBody> {
         Failure::Busy => {
             let mut response = plain(StatusCode::SERVICE_UNAVAILABLE, "the handler is overloaded\n");
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+            response.extensions_mut().insert(sampan_cri::HandlerBusy);
             response
         }
         Failure::TimedOut => plain(StatusCode::GATEWAY_TIMEOUT, "the handler timed out\n"),

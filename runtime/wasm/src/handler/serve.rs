@@ -61,7 +61,7 @@ pub(crate) fn listen(addresses: &[SocketAddr], container: &Container) -> io::Res
     let net = &container.net;
     let listen = |address: &SocketAddr| {
         let socket = ports::bind(Transport::Tcp, *address, &owner, |address| net.listen(address))?;
-        Ok((socket, container_port(&container.config.ports, net, *address)))
+        Ok((socket, container_port(&container.config.ports, net, Transport::Tcp, *address)))
     };
     Ok(Listeners { sockets: addresses.iter().map(listen).collect::<io::Result<_>>()?, _owner: owner })
 }
@@ -217,7 +217,7 @@ impl Handler {
         port: u16,
         admitted: Option<Connection>,
     ) {
-        if !self.container.net.admits(remote, port) {
+        if !self.container.net.admits(remote, Transport::Tcp, port) {
             return;
         }
         let Some(admitted) = admitted.map(Arc::new) else {

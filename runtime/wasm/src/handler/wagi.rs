@@ -14,7 +14,7 @@ use wasmtime_wasi_http::WasiBody;
 
 use super::bodies::{self, full};
 use super::cgi;
-use super::pool::{Failure, Pool};
+use super::pool::{Failure, Pool, priority};
 use super::routes::RouteMatch;
 use crate::account::{CpuMetered, is_overload};
 use crate::guest::instance;
@@ -45,7 +45,9 @@ impl Wagi {
         let exchange = async {
             let Some((body, _room)) = pool.bodies.read(body, limit).await else { return Ok(None) };
             let run = self.run(&head, matched, client, body, limit, &has_instance);
-            CpuMetered::new(run, &pool.container.account).await.map(Some)
+            CpuMetered::with_priority(run, &pool.container.account, priority(&head.extensions))
+                .await
+                .map(Some)
         };
         let output = match tokio::time::timeout(pool.settings.request_timeout, exchange).await {
             Ok(Ok(Some(output))) => output,
@@ -78,7 +80,7 @@ impl Wagi {
     ) -> wasmtime::Result<Bytes> {
         let component = &self.pool.component;
         let own = component.launch().await?;
-        let account = component.wait_for_room(&own).await;
+        let account = component.wait_for_room(&own, priority(&head.extensions)).await?;
         has_instance.store(true, Relaxed);
         let mut launch = own.of_command(
             cgi::arguments(&self.argv, &head.uri),

@@ -10,6 +10,7 @@
 
 mod blobs;
 mod config;
+mod cpu;
 mod device;
 mod lan;
 mod lifecycle;
@@ -50,6 +51,7 @@ const INTERFACES: &[(&str, Define)] = &[
     ("sampan:device/grants@0.1.0", define!(device::bindings::sampan::device::grants)),
     ("sampan:device/i2c-bus@0.1.0", define!(device::bindings::sampan::device::i2c_bus)),
     ("sampan:device/serial@0.1.0", define!(device::bindings::sampan::device::serial)),
+    ("sampan:js/cpu", cpu::define),
     ("sampan:lan/udp@0.1.0", define!(lan::bindings::sampan::lan::udp)),
     ("sampan:lifecycle/problems@0.1.0", define!(lifecycle::bindings::sampan::lifecycle::problems)),
     (READINESS, define!(lifecycle::bindings::sampan::lifecycle::readiness)),

@@ -41,6 +41,9 @@ const WRITE_BYTES: usize = 64 << 10;
 /// The cost of a chunk in addition to its bytes, so that a guest that writes single bytes waits too.
 const OVERHEAD: usize = 64;
 
+/// Does a piece of the writer's work, and charges the container for its CPU time.
+pub(crate) type Meter = Box<dyn Fn(&mut dyn FnMut()) + Send + Sync>;
+
 struct Chunk {
     source: Source,
     time: SystemTime,
@@ -76,6 +79,7 @@ struct Shared {
     bytes_on_disk: AtomicU64,
     lost: AtomicBool,
     blocking: Handle,
+    meter: Meter,
 }
 
 /// A container's log. Clones share it.
@@ -86,7 +90,13 @@ impl Log {
     /// A log at `path`, written on the blocking threads of `blocking`. The file is created with
     /// the first line. Lines are buffered for at most `flush_interval`.
     #[must_use]
-    pub(crate) fn new(path: PathBuf, rotation: Rotation, flush_interval: Duration, blocking: Handle) -> Self {
+    pub(crate) fn new(
+        path: PathBuf,
+        rotation: Rotation,
+        flush_interval: Duration,
+        blocking: Handle,
+        meter: Meter,
+    ) -> Self {
         Self(Arc::new(Shared {
             queue: Mutex::default(),
             writer: Mutex::new(Writer {
@@ -101,6 +111,7 @@ impl Log {
             bytes_on_disk: AtomicU64::new(0),
             lost: AtomicBool::new(false),
             blocking,
+            meter,
         }))
     }
 
@@ -198,7 +209,12 @@ impl Log {
     async fn write_batches(self) {
         loop {
             let log = self.clone();
-            let closed = tokio::task::spawn_blocking(move || log.write_batch()).await;
+            let closed = tokio::task::spawn_blocking(move || {
+                let mut closed = false;
+                (log.0.meter)(&mut || closed = log.write_batch());
+                closed
+            })
+            .await;
             if matches!(closed, Ok(false)) {
                 let _ = tokio::time::timeout(BATCH_TIME, self.0.urgent.notified()).await;
             }
@@ -308,7 +324,13 @@ mod tests {
     async fn buffered_lines_are_written_for_a_reader_and_at_the_end() {
         let directory = tempfile::tempdir().unwrap();
         let never = Duration::from_secs(1 << 40);
-        let log = Log::new(directory.path().join("0.log"), Rotation::default(), never, Handle::current());
+        let log = Log::new(
+            directory.path().join("0.log"),
+            Rotation::default(),
+            never,
+            Handle::current(),
+            Box::new(|work| work()),
+        );
         assert!(log_lines(&log, 30).await < 30);
         log.flush().await;
         assert_eq!(log_lines(&log, 5).await, 30);
@@ -320,7 +342,13 @@ mod tests {
     async fn buffered_lines_are_written_after_the_interval() {
         let directory = tempfile::tempdir().unwrap();
         let interval = Duration::from_millis(500);
-        let log = Log::new(directory.path().join("0.log"), Rotation::default(), interval, Handle::current());
+        let log = Log::new(
+            directory.path().join("0.log"),
+            Rotation::default(),
+            interval,
+            Handle::current(),
+            Box::new(|work| work()),
+        );
         log_lines(&log, 30).await;
         while log.0.writer.lock().has_timer {
             tokio::time::sleep(BATCH_TIME).await;

@@ -9,7 +9,7 @@ use sampan_mqtt_wire::Message;
 use super::sessions::{Claim, Sessions};
 use super::settings::Settings;
 use super::spool::{Found, Spool};
-use crate::account::heap::Owner;
+use crate::account::Payer;
 use crate::container::{Container, Launch};
 use crate::mqtt::{self, Error, Link, Publisher, Publishers, Session};
 use crate::trigger::{Callee, Input, MessageExport, Outcome};
@@ -30,8 +30,8 @@ pub(super) type Restored = (FileId, Summary, Disposition);
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let owner = Owner::current();
-    tokio::task::spawn_blocking(move || owner.run(work)).await.map_err(io::Error::other)?
+    let payer = Payer::current();
+    tokio::task::spawn_blocking(move || payer.run(work)).await.map_err(io::Error::other)?
 }
 
 impl Shared {
@@ -132,7 +132,7 @@ impl Shared {
 
     /// Calls the handler.
     pub(super) async fn call(self: Arc<Self>, spool: Arc<Spool>, body: Body) -> Outcome {
-        match self.container().account.owner().poll(self.load(spool, body)).await {
+        match Payer::of(&self.container().account).poll(self.load(spool, body)).await {
             Ok(message) => self.callee.call(Input::Message(self.export, message)).await,
             Err(outcome) => outcome,
         }

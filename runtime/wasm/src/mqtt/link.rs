@@ -142,7 +142,7 @@ impl Link {
             });
             let hello = hello.map_err(|error| Unsupported::InvalidLogin(Arc::new(error)))?;
             let attempt = Box::pin(Self::attempt(container, launch, broker, (version, hello)));
-            match timeout(CONNECT_TIMEOUT, attempt).await {
+            match crate::account::timeout_without_waits(CONNECT_TIMEOUT, attempt).await {
                 Ok(Ok(Ok(link))) => return Ok(link),
                 Ok(Ok(Err(error))) => cause = error,
                 Ok(Err(error)) => return Err(error),

@@ -16,7 +16,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::error::{ConnectionError, Unsupported};
 use super::outbound::ReplySender;
 use super::{Broker, Command, Error, Event, Link, Outbound, ReadMode, Session, max_message_bytes};
-use crate::account::CpuMetered;
+use crate::account::Payer;
 use crate::container::{Container, Launch};
 
 /// How long a call waits for the broker to take its message.
@@ -211,7 +211,7 @@ impl Publisher {
             commands: received,
         };
         let run = container.ended.clone().run_until_cancelled_owned(connection.run());
-        sampan_util::spawn(CpuMetered::new(async { _ = run.await }, &container.account));
+        sampan_util::spawn(Payer::of(&container.account).poll(Box::pin(run)));
         Ok(current.insert(commands).clone())
     }
 

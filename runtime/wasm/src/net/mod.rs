@@ -11,6 +11,7 @@
 //!
 //! A pod that also has Linux containers does have a network namespace; see [`namespace`].
 
+pub(crate) mod exchanges;
 mod names;
 mod namespace;
 mod no_delay;
@@ -337,10 +338,10 @@ impl PodNet {
 
     /// Whether the node may serve a client at a port of the pod, or forward it there from a host port. This holds for a
     /// pod with a network namespace too, because its host ports are outside of that.
-    pub(crate) fn admits(&self, remote: SocketAddr, port: u16) -> bool {
+    pub(crate) fn admits(&self, remote: SocketAddr, by: Transport, port: u16) -> bool {
         self.is_host_network()
             || self.is_own(remote.ip())
-            || self.network.may_accept(&self.pod, remote, Transport::Tcp, &[port])
+            || self.network.may_accept(&self.pod, remote, by, &[port])
     }
 
     /// Returns when [`PodNet::admits`] is no longer true.

@@ -21,8 +21,7 @@ use tokio_util::sync::CancellationToken;
 use wasmtime_wasi_http::Error;
 
 use super::request::{self, Target};
-use crate::account::heap::Owner;
-use crate::account::{Account, Shortage};
+use crate::account::{Account, Payer, Shortage};
 
 /// How long an idle connection is kept: less than NAT routers remember one.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,8 +36,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the pool needs of a container's [`Account`].
 pub(super) trait Accounting: Send + Sync {
-    /// Who is charged for the connections' buffers.
-    fn owner(&self) -> Owner;
+    /// Who is charged for the connections' buffers and CPU time.
+    fn payer(&self) -> Payer;
     /// The container's share of the node's descriptors.
     fn descriptors(&self) -> &Share;
     /// Tells the user that a connection was refused for lack of descriptors.
@@ -48,8 +47,8 @@ pub(super) trait Accounting: Send + Sync {
 }
 
 impl Accounting for Account {
-    fn owner(&self) -> Owner {
-        Account::owner(self)
+    fn payer(&self) -> Payer {
+        Payer::of(self)
     }
 
     fn descriptors(&self) -> &Share {
@@ -152,10 +151,11 @@ impl Pool {
         descriptor: Lease,
     ) -> Result<PooledConnection, Error> {
         let OpenedStream { stream, version, proxy, forbidden } = opened;
-        let owner = self.account.owner();
+        let payer = self.account.payer();
         let closed = self.ended.child_token();
         let (sender, driver) = if version == Version::HTTP_2 {
-            let (sender, driver) = client::http2_with(stream, http2_options(owner, closed.clone())).await?;
+            let (sender, driver) =
+                client::http2_with(stream, http2_options(payer.clone(), closed.clone())).await?;
             (Sender::Http2(sender), driver)
         } else {
             let (sender, driver) = client::http1(stream).await?;
@@ -171,7 +171,7 @@ impl Pool {
             descriptor: Mutex::new(Some(descriptor)),
         });
         self.connections.lock().push(connection.clone());
-        sampan_util::spawn(owner.poll(self.clone().run(connection.clone(), driver, forbidden)));
+        sampan_util::spawn(payer.poll(self.clone().run(connection.clone(), driver, forbidden)));
         Ok(PooledConnection { connection, is_reused: false, has_response: false })
     }
 
@@ -238,9 +238,9 @@ impl Pool {
 }
 
 /// Settings by which the container is charged for a connection's tasks, and they end with it.
-fn http2_options(owner: Owner, closed: CancellationToken) -> Http2Options {
+fn http2_options(payer: Payer, closed: CancellationToken) -> Http2Options {
     let spawn: Spawn = Arc::new(move |task: BoxFuture<'static, ()>| {
-        sampan_util::spawn(owner.poll(closed.clone().run_until_cancelled_owned(task)));
+        sampan_util::spawn(payer.clone().poll(closed.clone().run_until_cancelled_owned(task)));
     });
     Http2Options {
         spawn: Some(spawn),

@@ -21,7 +21,7 @@ use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
 use super::pool::{Accounting, IDLE_TIMEOUT, MAX_IDLE};
 use super::*;
-use crate::account::heap::Owner;
+use crate::account::Payer;
 use crate::fs::{MaterialisedFiles, Preopen};
 use crate::net::{HostNetwork, PodConnectivity, Transport};
 
@@ -64,8 +64,8 @@ impl PodConnectivity for Node {
 }
 
 impl Accounting for Node {
-    fn owner(&self) -> Owner {
-        Owner::NODE
+    fn payer(&self) -> Payer {
+        Payer::current()
     }
 
     fn descriptors(&self) -> &Share {

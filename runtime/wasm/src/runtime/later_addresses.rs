@@ -1,5 +1,5 @@
 //! Opens a running container's host ports on addresses that the node gets after the container's start, as after a boot
-//! without a network. Their connections are forwarded to the same port on the loopback address.
+//! without a network. Their clients are forwarded to the same port on the loopback address.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -7,12 +7,13 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::container::Container;
-use crate::container::host_ports::{self, Forwards};
+use crate::container::host_ports::{self, Forward, Forwards};
 use crate::guest::program::Program;
+use crate::net::Transport;
 
 /// The host ports of a container that are open on all of the node's addresses.
 pub(crate) struct LaterAddresses {
-    ports: Vec<u16>,
+    ports: Vec<(Transport, u16)>,
     node: watch::Receiver<Vec<IpAddr>>,
     /// The addresses on which the container itself listens.
     initial: Vec<IpAddr>,
@@ -30,15 +31,18 @@ impl LaterAddresses {
         let any = [IpAddr::from(Ipv4Addr::BROADCAST)];
         let ports = &container.config.ports;
         let net = &container.net;
-        let addresses = if program.command().is_some() {
-            host_ports::of_command(ports, net, &any).into_iter().map(|(from, _)| from).collect()
-        } else if program.serves_http() {
-            host_ports::of_handler(ports, net, &any)
-        } else {
-            return None;
+        let forwarded = match program.command() {
+            Some(_) => host_ports::of_command(ports, net, &any),
+            None => host_ports::beside_handler(ports, net, &any),
         };
-        let ports: Vec<u16> =
-            addresses.iter().filter(|at| any.contains(&at.ip())).map(SocketAddr::port).collect();
+        let mut addresses: Vec<_> =
+            forwarded.iter().map(|forward| (forward.transport, forward.from)).collect();
+        if program.command().is_none() && program.serves_http() {
+            addresses
+                .extend(host_ports::of_handler(ports, net, &any).into_iter().map(|at| (Transport::Tcp, at)));
+        }
+        addresses.retain(|(_, at)| any.contains(&at.ip()));
+        let ports: Vec<_> = addresses.into_iter().map(|(transport, at)| (transport, at.port())).collect();
         if ports.is_empty() {
             return None;
         }
@@ -70,9 +74,13 @@ impl LaterAddresses {
     }
 
     fn forward(&self, address: IpAddr) -> Option<Forwards> {
-        let pair =
-            |port: &u16| (SocketAddr::new(address, *port), SocketAddr::from((Ipv4Addr::LOCALHOST, *port)));
-        let forwards = host_ports::forward(&self.ports.iter().map(pair).collect::<Vec<_>>(), &self.container);
+        let to_loopback = |&(transport, port): &(Transport, u16)| Forward {
+            transport,
+            from: SocketAddr::new(address, port),
+            to: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
+        };
+        let forwards =
+            host_ports::forward(&self.ports.iter().map(to_loopback).collect::<Vec<_>>(), &self.container);
         forwards
             .inspect_err(
                 |error| tracing::warn!(%error, "a host port cannot be opened on the node's new address"),

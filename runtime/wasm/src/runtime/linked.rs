@@ -2,6 +2,7 @@
 //! refers to guests.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use sampan_cri::ContainerStats;
@@ -42,12 +43,13 @@ impl LinkedContainer {
         }
     }
 
-    /// Whether it would end within moments if it were asked to now: a command that cannot notice the request, or a
-    /// handler without long requests.
+    /// Whether it would end within moments if it were asked to now: a command that cannot notice the request and serves
+    /// no client, or a handler without long requests.
     pub(super) async fn stops_promptly(&self) -> bool {
         match self.program() {
             Some(program) if program.command().is_some() => {
-                !program.imports.shutdown && !self.container.stdin.awaited()
+                let notices_stop = program.imports.shutdown || self.container.stdin.awaited();
+                !notices_stop && !self.container.exchanges.are_under_way(Instant::now())
             }
             _ => self.container.requests.are_short().await,
         }

@@ -37,7 +37,7 @@ use tokio_stream::wrappers::BroadcastStream;
 use self::linked::LinkedContainer;
 pub use self::node::NodeFacts;
 pub use self::self_test::{SelfTestError, self_test};
-use crate::account::{AbandonedThreads, Budget, GuestThreads, MemoryFiles, NodeAccount};
+use crate::account::{AbandonedThreads, Budget, GuestThreads, MemoryFiles, NodeAccount, PodAccount};
 use crate::container::{Container, Termination};
 use crate::fs::Volumes;
 use crate::handler::{HandlerAddresses, HandlerCall, HandlerSettings};
@@ -98,6 +98,7 @@ impl RuntimeConfig {
 struct Sandbox {
     record: SandboxRecord,
     net: Arc<PodNet>,
+    account: Arc<PodAccount>,
     ready: bool,
     /// Its volumes in memory, from the first container on that can write to them.
     files: Option<Arc<MemoryFiles>>,
@@ -165,14 +166,6 @@ impl WasmRuntime {
         let events = broadcast::channel(1024).0;
         let earlier_pods = containers.iter().map(|record| record.pod().uid.clone()).collect();
         let sessions = Sessions::open(config.directory.join("messages"), earlier_pods, events.clone());
-        let earlier = sandboxes.into_iter().map(|record| {
-            let net = Arc::new(PodNet::new(&record.config, network.clone()));
-            (record.id.clone(), Sandbox { record, net, ready: false, files: None })
-        });
-        let past = containers
-            .into_iter()
-            .map(|record| (record.id.clone(), ContainerEntry::Recovered(Box::new(record))));
-        let tables = Tables { sandboxes: earlier.collect(), containers: past.collect() };
         let programs = Programs::new(&engines)
             .map_err(|error| RuntimeError::Start { why: format!("wasmtime: {error:#}") })?;
         let threads =
@@ -185,7 +178,19 @@ impl WasmRuntime {
         let maps = limits::memory_maps();
         let budget = config.budget.clone();
         let facts = node::facts(&layout, maps, budget.descriptors.capacity(), budget.memory);
-        let account = NodeAccount::new(budget, layout, layout.commands.min(layout.commands_within(maps)));
+        let commands = layout.commands.min(layout.commands_within(maps));
+        let account = Arc::new(NodeAccount::new(budget, layout, commands, config.threads));
+        let earlier = sandboxes.into_iter().map(|record| {
+            let net = Arc::new(PodNet::new(&record.config, network.clone()));
+            (
+                record.id.clone(),
+                Sandbox { record, net, account: PodAccount::new(&account), ready: false, files: None },
+            )
+        });
+        let past = containers
+            .into_iter()
+            .map(|record| (record.id.clone(), ContainerEntry::Recovered(Box::new(record))));
+        let tables = Tables { sandboxes: earlier.collect(), containers: past.collect() };
         let inner = Inner {
             engines,
             programs,
@@ -195,7 +200,7 @@ impl WasmRuntime {
             abandoned: AbandonedThreads::default(),
             volumes: Arc::default(),
             handler_addresses: HandlerAddresses::default(),
-            account: Arc::new(account),
+            account,
             recent: exec::RecentPrograms::default(),
             loading: exec::LoadingPrograms::default(),
             tables: Mutex::new(tables),
@@ -360,7 +365,8 @@ impl ContainerRuntime for WasmRuntime {
         let saved = record.clone();
         self.inner.blocking("recording a sandbox", move || records.save_sandbox(&saved)).await?;
         self.inner.sessions.sandbox_started(&id, &record.config.pod);
-        let sandbox = Sandbox { record, net, ready: true, files: None };
+        let sandbox =
+            Sandbox { record, net, account: PodAccount::new(&self.inner.account), ready: true, files: None };
         self.inner.tables.lock().sandboxes.insert(id.clone(), sandbox);
         Ok(id)
     }
@@ -487,6 +493,19 @@ impl ContainerRuntime for WasmRuntime {
     ) -> Result<(), RuntimeError> {
         self.inner.container(id)?.account.set_resources(&resources);
         Ok(())
+    }
+
+    async fn update_sandbox_resources(
+        &self,
+        id: &SandboxId,
+        resources: ContainerResources,
+    ) -> Result<(), RuntimeError> {
+        let tables = self.inner.tables.lock();
+        let sandbox = tables.sandboxes.get(id).ok_or_else(|| not_found("sandbox", &id.0))?;
+        sandbox
+            .account
+            .set_resources(&resources)
+            .map_err(|error| RuntimeError::Invalid { why: error.to_string() })
     }
 
     async fn container_counters(&self, id: &ContainerId) -> sampan_cri::ContainerCounters {

@@ -75,7 +75,7 @@ impl Inner {
         sandbox: &SandboxId,
         config: ContainerConfig,
     ) -> Result<ContainerId, RuntimeError> {
-        let (mut sandbox, net, files) = {
+        let (mut sandbox, net, files, pod_account) = {
             let mut tables = self.tables.lock();
             let found = tables.sandboxes.get_mut(sandbox).ok_or_else(|| not_found("sandbox", &sandbox.0))?;
             if !found.ready {
@@ -91,7 +91,7 @@ impl Inner {
                     })
                     .clone()
             });
-            (found.record.clone(), found.net.clone(), files)
+            (found.record.clone(), found.net.clone(), files, found.account.clone())
         };
         let net = match &config.linux.network_namespace {
             Some(path) => {
@@ -112,11 +112,15 @@ impl Inner {
         sandbox.config.log_directory = log_directory;
         let record = ContainerRecord::new(&id, &sandbox, &config, SystemTime::now());
         let is_overflow = self.config.overflow.iter().any(|it| record.log_path().starts_with(&it.logs));
+        let warn = self.warn(&sandbox.config.pod, &config.name);
+        let account = Account::open(&pod_account, &config, files, threads.clone(), warn);
+        let cpu = account.cpu.clone();
         let log = Log::new(
             record.log_path().to_owned(),
             if is_overflow { crate::logs::Rotation::OVERFLOW } else { self.config.rotation },
             self.config.log_flush_interval,
             self.threads.batch().clone(),
+            Box::new(move |work| cpu.run(work)),
         );
         let records = self.records.clone();
         let saved = record.clone();
@@ -129,15 +133,9 @@ impl Inner {
             components: program.components().count(),
             plan,
             name_files,
-            threads: threads.clone(),
+            threads,
             volumes: self.volumes.clone(),
-            account: Account::open(
-                &self.account,
-                &config,
-                files,
-                threads,
-                self.warn(&sandbox.config.pod, &config.name),
-            ),
+            account,
         };
         let linked = Arc::new(LinkedContainer::new(Container::new(config, making), host, program));
         self.tables.lock().containers.insert(id.clone(), ContainerEntry::Current(linked));
@@ -280,19 +278,7 @@ impl Inner {
             &self.config.host_addresses.borrow(),
         );
         let descriptors = own_descriptors(&container, forwarded.len());
-        let forwarded = {
-            let _entered = self.threads.http().enter();
-            host_ports::forward(&forwarded, &container)
-        };
-        let forwarded = match forwarded {
-            Ok(forwarded) => forwarded,
-            Err(error) => return self.fail_start(id, &linked, error.into()).await,
-        };
-        // The container may have been stopped meanwhile, and its ports must not stay bound then.
-        if let Err(error) = container.mark_running() {
-            forwarded.end().await;
-            return Err(error);
-        }
+        let forwarded = self.forward_and_mark_running(id, &linked, &forwarded).await?;
         self.send_event(id, &container, Transition::Started);
         if let Some(port) = container.config.ports.iter().find(|port| port.protocol == "TCP") {
             self.threads.batch().spawn(expect_listener(
@@ -317,10 +303,36 @@ impl Inner {
             drop(program);
             drop(command_slot);
             drop(descriptors);
+            if container.stop.is_cancelled() {
+                container.kill.run_until_cancelled(forwarded.drain()).await;
+            }
             forwarded.end().await;
             inner.ended(&id, &linked, ended).await;
         });
         Ok(())
+    }
+
+    /// The last step of a start that can fail: opens the container's forwarded host ports, and changes its state.
+    async fn forward_and_mark_running(
+        self: &Arc<Self>,
+        id: &ContainerId,
+        linked: &Arc<LinkedContainer>,
+        wanted: &[host_ports::Forward],
+    ) -> Result<host_ports::Forwards, RuntimeError> {
+        let forwarded = {
+            let _entered = self.threads.http().enter();
+            host_ports::forward(wanted, &linked.container)
+        };
+        let forwarded = match forwarded {
+            Ok(forwarded) => forwarded,
+            Err(error) => return self.fail_start(id, linked, error.into()).await,
+        };
+        // The container may have been stopped meanwhile, and its ports must not stay bound then.
+        if let Err(error) = linked.container.mark_running() {
+            forwarded.end().await;
+            return Err(error);
+        }
+        Ok(forwarded)
     }
 
     pub(super) async fn launch(
@@ -366,8 +378,13 @@ impl Inner {
             Ok(made) => made,
             Err(error) => return self.fail_start(id, &linked, error).await,
         };
-        let descriptors = own_descriptors(&container, addresses.len());
-        container.mark_running()?;
+        let forwarded = host_ports::beside_handler(
+            &container.config.ports,
+            &container.net,
+            &self.config.host_addresses.borrow(),
+        );
+        let descriptors = own_descriptors(&container, addresses.len() + forwarded.len());
+        let forwarded = self.forward_and_mark_running(id, &linked, &forwarded).await?;
         self.handler_addresses.add(&addresses, &handler);
         self.send_event(id, &container, Transition::Started);
         let inner = self.clone();
@@ -376,8 +393,9 @@ impl Inner {
             for trigger in triggers {
                 handler.spawn_trigger(trigger);
             }
-            let ended = handler.clone().run(listeners).await;
+            let ended = container.account.cpu.clone().poll(Box::pin(handler.clone().run(listeners))).await;
             inner.handler_addresses.remove(&addresses, &handler);
+            forwarded.end().await;
             drop(descriptors);
             inner.ended(&id, &linked, ended).await;
         });
@@ -401,12 +419,12 @@ impl Inner {
     }
 
     /// Records the end of a container that could not be started.
-    async fn fail_start(
+    async fn fail_start<T>(
         self: &Arc<Self>,
         id: &ContainerId,
         linked: &Arc<LinkedContainer>,
         error: StartError,
-    ) -> Result<(), RuntimeError> {
+    ) -> Result<T, RuntimeError> {
         linked.container.mark_running()?;
         let why = chain(&error);
         let inner = self.clone();

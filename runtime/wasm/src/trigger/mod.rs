@@ -10,12 +10,11 @@ use std::time::Duration;
 use futures::FutureExt as _;
 pub(crate) use sampan_mqtt_delivery::inbox::Outcome;
 use sampan_mqtt_wire::Message;
-use tokio::time::timeout;
 use wasmtime::Store;
 use wasmtime::component::{ComponentNamedList, Instance, Lift, Lower};
 
 use self::status::Status;
-use crate::account::{CpuMetered, is_overload};
+use crate::account::{CpuMetered, is_overload, timeout_without_waits};
 use crate::guest::{Guest, Instantiator};
 use crate::interfaces::messaging::bindings::wasmcloud::messaging0_2_0::types as v2;
 use crate::interfaces::messaging::bindings::wasmcloud::messaging0_3_0::types as v3;
@@ -54,7 +53,7 @@ pub(crate) struct Callee {
     pub component: Arc<Instantiator>,
     /// How messages to the user name it.
     pub name: String,
-    /// The time limit of a call.
+    /// The time limit of a call, without its waits for the CPU.
     pub timeout: Duration,
     /// Receives its failures.
     pub status: Arc<Status>,
@@ -89,10 +88,6 @@ impl Callee {
     /// Calls the component, and reports a failure. Dropping the future ends the instance.
     pub(crate) async fn call(&self, input: Input) -> Outcome {
         let container = &self.component.container;
-        // A short call never reaches a point at which its guest could be throttled.
-        if let Some(debt) = container.account.cpu.debt() {
-            tokio::time::sleep(debt).await;
-        }
         let ended =
             CpuMetered::new(AssertUnwindSafe(self.attempt(&input)).catch_unwind(), &container.account).await;
         let panicked = |_| Err((Outcome::Failed, "the host panicked while it ran this guest".to_owned()));
@@ -107,13 +102,14 @@ impl Callee {
 
     async fn attempt(&self, input: &Input) -> Result<(), Failure> {
         let seconds = self.timeout.as_secs_f64();
-        let (mut store, instance) = timeout(self.timeout, Box::pin(self.component.instantiate()))
-            .await
-            .map_err(|_| (Outcome::NoRoom, format!("no instance could be started within {seconds} s")))?
-            .map_err(trapped)?;
+        let (mut store, instance) =
+            timeout_without_waits(self.timeout, Box::pin(self.component.instantiate()))
+                .await
+                .map_err(|_| (Outcome::NoRoom, format!("no instance could be started within {seconds} s")))?
+                .map_err(trapped)?;
         // Otherwise a message that needs too much memory would end the container again after each restart.
         store.data_mut().account.fail_alone();
-        timeout(self.timeout, invoke(&mut store, instance, input))
+        timeout_without_waits(self.timeout, invoke(&mut store, instance, input))
             .await
             .map_err(|_| (Outcome::Failed, format!("it took longer than {seconds} s")))?
             .map_err(trapped)?

@@ -398,3 +398,70 @@ async fn an_instance_may_go_on_working_after_its_response() {
     assert_eq!(status("127.42.62.14:18081").await, 200);
     node.logs(&id, |line| line.contains("unreachable")).await;
 }
+
+#[tokio::test]
+async fn the_largest_container_ends_at_the_memory_limit_of_its_pod() {
+    let node = Node::new();
+    let image = node.testguest();
+    let leaks = node.image(Flavor::CommandP2, &mistakes::leaks_headers());
+    let pod = node.pod("127.42.62.41").await;
+    let limit = |mebibytes| limited(mebibytes, container(&image)).resources;
+    node.runtime.update_sandbox_resources(&pod.sandbox, limit(32)).await.unwrap();
+    let large = pod.start(limited(32, holding(&image, "large", 24))).await;
+    node.logged(&large, "holds").await;
+    let small = pod.start(limited(32, holding(&image, "small", 10))).await;
+    node.logged(&small, "holds").await;
+    assert_eq!(node.ended(&large).await.reason, "OOMKilled");
+    for config in [holding(&image, "again", 24), container(&leaks)] {
+        let (id, exit) = pod.run(limited(32, config)).await;
+        assert_eq!(exit.reason, "OOMKilled");
+        assert!(node.runtime.container_stats(&id).await.unwrap().memory_peak_bytes < 23 * MIB);
+    }
+    assert!(node.runtime.update_sandbox_resources(&pod.sandbox, limit(8)).await.is_err());
+    assert!(runs(&node, &small).await);
+}
+
+/// Sends a request as the ingress does, or with `extensions` as the kubelet does; the body of the response keeps it open.
+async fn call(
+    node: &Node,
+    address: &str,
+    extensions: http::Extensions,
+) -> http::Response<impl Sized + use<>> {
+    let mut request = http::Request::get("/").header("host", "pod").body(Default::default()).unwrap();
+    *request.extensions_mut() = extensions;
+    node.runtime.handler(address.parse().unwrap()).unwrap().send(request).await.unwrap()
+}
+
+fn probe() -> http::Extensions {
+    let mut extensions = http::Extensions::new();
+    extensions.insert(sampan_cri::ProbeRequest);
+    extensions
+}
+
+#[tokio::test]
+async fn a_probe_does_not_wait_behind_clients_and_learns_if_it_has_no_room() {
+    let node = Node::with(|config| {
+        config.handlers.max_instances = 1;
+        config.handlers.max_reuse = 1;
+        config.handlers.max_waiting = 0;
+    });
+    let sleeps = "(call $sleep (i64.const 3600000))";
+    let p2 = node.image(Flavor::HttpP2, &text::handler(&format!("(call $begin (local.get $out)) {sleeps}")));
+    let p3 = node.image(Flavor::HttpP3, &text::handler_p3("(call $begin) (return (call $forever))"));
+    for (ip, image) in [("127.42.62.42", p2), ("127.42.62.43", p3)] {
+        let id = node.pod(ip).await.start(serving(&image, &[18_081])).await;
+        let address = format!("{ip}:18081");
+        let streaming = call(&node, &address, http::Extensions::new()).await;
+        assert!(streaming.status().is_success());
+        assert_eq!(status(&address).await, 503);
+        let probed = call(&node, &address, probe()).await;
+        assert!(probed.status().is_success(), "{ip}");
+
+        let mut resources = container(&image).resources;
+        resources.memory_limit_bytes =
+            Some(node.runtime.container_stats(&id).await.unwrap().memory_bytes + INSTANCE / 2);
+        node.runtime.update_resources(&id, resources).await.unwrap();
+        let refused = call(&node, &address, probe()).await;
+        assert!(refused.extensions().get::<sampan_cri::HandlerBusy>().is_some(), "{ip}");
+    }
+}

@@ -1,11 +1,14 @@
 //! Guests' sockets have the pod's address.
 
 use std::net::TcpListener;
+use std::time::Duration;
 
-use sampan_cri::ContainerConfig;
+use sampan_cri::{ContainerConfig, ContainerPort, ContainerRuntime as _};
 use sampan_images::Flavor;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
 
-use super::node::{Node, container};
+use super::node::{Node, TEST_TIMEOUT, container};
 use super::text;
 
 /// The codes of `wasi:sockets` 0.2 and 0.3 that the guests add to 100.
@@ -110,14 +113,74 @@ async fn a_reset_connection_has_the_unspecified_address_in_wasi_0_3() {
     let node = Node::new();
     let pod = node.pod("127.42.6.78").await;
     let id = pod.start(container(&node.image(Flavor::CommandP3, &text::accepts_tcp_p3(18094)))).await;
+    connect("127.42.6.78:18094").await.set_zero_linger().unwrap();
+    assert_eq!(node.ended(&id).await.code, 0);
+}
+
+/// Connects as soon as a guest listens.
+pub(crate) async fn connect(address: &str) -> TcpStream {
     let connecting = async {
         loop {
-            match tokio::net::TcpStream::connect("127.42.6.78:18094").await {
-                Ok(connection) => return connection.set_zero_linger().unwrap(),
-                Err(_) => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
+            match TcpStream::connect(address).await {
+                Ok(connection) => return connection,
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(60), connecting).await.unwrap();
-    assert_eq!(node.ended(&id).await.code, 0);
+    tokio::time::timeout(TEST_TIMEOUT, connecting).await.expect("the guest listens")
+}
+
+#[tokio::test]
+async fn a_server_that_is_asked_to_stop_ends_when_its_connections_are_idle_or_closed() {
+    let node = Node::new();
+    let p2 = told(&node.testguest(), "echo", &["tcp-echo", "0.0.0.0:18095"]);
+    let p3 = container(&node.image(Flavor::CommandP3, &text::echoes_tcp_p3(18095)));
+    for (ip, config) in [("127.42.6.111", p2), ("127.42.6.112", p3)] {
+        let id = node.pod(ip).await.start(config).await;
+        assert!(node.runtime.stops_promptly(&id).await);
+        let address = format!("{ip}:18095");
+        let mut client = connect(&address).await;
+        let mut echo = async || {
+            client.write_u8(7).await.unwrap();
+            assert_eq!(client.read_u8().await.unwrap(), 7);
+        };
+        echo().await;
+        assert!(!node.runtime.stops_promptly(&id).await);
+        let exchange = async {
+            for _ in 0..10 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+                echo().await;
+            }
+            // This makes the guest of WASI 0.3 drop the first connection. The other one keeps it, idle.
+            connect(&address).await
+        };
+        let (stopped, _second) = tokio::join!(node.runtime.stop_container(&id, TEST_TIMEOUT), exchange);
+        stopped.unwrap();
+        assert_eq!(node.ended(&id).await.code, 143, "{ip}");
+    }
+}
+
+#[tokio::test]
+async fn a_udp_host_port_serves_more_clients_than_it_has_sockets_and_closes_with_its_container() {
+    let node = Node::with(|config| config.budget.descriptors = sampan_resources::Pool::new(48, 7));
+    let mut config = told(&node.testguest(), "echo", &["udp-echo", "0.0.0.0:18096"]);
+    config.ports = vec![ContainerPort {
+        name: None,
+        container_port: 18_096,
+        host_port: Some(18_197),
+        host_ip: None,
+        protocol: "UDP".into(),
+    }];
+    let id = node.pod("127.42.6.113").await.start(config).await;
+    node.logged(&id, "listening on 127.42.6.113:18096").await;
+    for number in 0..64 {
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        client.connect("127.0.0.1:18197").await.unwrap();
+        client.send(&[number]).await.unwrap();
+        let mut response = [u8::MAX];
+        tokio::time::timeout(TEST_TIMEOUT, client.recv(&mut response)).await.unwrap().unwrap();
+        assert_eq!(response, [number]);
+    }
+    node.runtime.stop_container(&id, TEST_TIMEOUT).await.unwrap();
+    UdpSocket::bind("127.0.0.1:18197").await.unwrap();
 }

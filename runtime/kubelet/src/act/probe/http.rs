@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Body;
 use k8s_openapi::api::core::v1::HTTPGetAction;
-use sampan_cri::ProbeRequest;
+use sampan_cri::{HandlerBusy, ProbeRequest};
 use sampan_http::BoxedStream;
 use url::Url;
 
@@ -53,6 +53,8 @@ pub(in crate::act) struct Response {
     status: StatusCode,
     location: Option<String>,
     body: Vec<u8>,
+    /// Whether the runtime has responded, because it had no room for another instance of the handler.
+    is_busy: bool,
 }
 
 /// Runs an HTTP probe.
@@ -68,6 +70,9 @@ pub(super) async fn run(get: Get<'_>, limit: Duration) -> ProbeResult {
 }
 
 fn evaluate(response: &Response) -> ProbeResult {
+    if response.is_busy {
+        return ProbeResult::Unknown("the handler is busy, and has no room for another instance".to_owned());
+    }
     match response.status.as_u16() {
         200..=299 => ProbeResult::Success,
         300..=399 => ProbeResult::Warning(format!(
@@ -214,5 +219,19 @@ async fn read<B: Body<Data = Bytes> + Unpin>(response: http::Response<B>) -> Res
             }
         }
     }
-    Ok(Response { status: head.status, location, body: read })
+    let is_busy = head.extensions.get::<HandlerBusy>().is_some();
+    Ok(Response { status: head.status, location, body: read, is_busy })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_guests_own_503_fails_a_probe() {
+        let mut response = http::Response::builder().status(503).body(Empty::<Bytes>::new()).unwrap();
+        assert!(matches!(evaluate(&read(response.clone()).await.unwrap()), ProbeResult::Failure(_)));
+        response.extensions_mut().insert(HandlerBusy);
+        assert!(matches!(evaluate(&read(response).await.unwrap()), ProbeResult::Unknown(_)));
+    }
 }

@@ -16,7 +16,7 @@ use wasmtime::{CallHook, ResourceLimiterAsync, Store, StoreContextMut};
 pub(crate) use self::descriptors::reserve_descriptor;
 use self::descriptors::{Descriptors, census};
 use super::node::ReclaimOutcome;
-use super::{Account, OutOfMemory, Overloaded, Shortage, Usage};
+use super::{Account, OutOfMemory, Overloaded, Priority, Shortage, Usage};
 
 /// The size of a table's element, in bytes.
 const TABLE_ELEMENT_BYTES: u64 = 16;
@@ -28,7 +28,7 @@ const MAX_STACK_BYTES: usize = 512 << 10;
 const ACCOUNTING_STEP_BYTES: u64 = 16 << 10;
 /// The host calls between two checks of volumes in memory, for new and deleted files. Writes have their own check.
 const FILES_INTERVAL: u64 = 16;
-/// How far a guest may take the node beyond its budget while another container ends.
+/// How far a guest may take its pod beyond its limit, or the node beyond its budget, while another container ends.
 const MAX_OVERDRAFT: u64 = 2 << 20;
 /// How often a stalled instance tries again.
 const STALL_RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -68,7 +68,7 @@ pub(crate) struct InstanceAccount {
     capacity: u64,
     /// The container's heap at the last check.
     heap: u64,
-    /// What it has taken since the node is beyond its budget.
+    /// What it has taken since its pod is beyond its limit, or the node beyond its budget.
     overdrawn: u64,
     /// The address at which the guest's stack begins.
     stack_top: usize,
@@ -92,20 +92,34 @@ impl InstanceAccount {
     ///
     /// # Errors
     /// When the instance does not fit now. Beyond its first instance, a container takes only memory that nobody else
-    /// has to give up, and leaves as much to others as it has beyond its request.
-    pub(crate) fn handler(account: &Arc<Account>, preopens: u64) -> Result<Self, Shortage> {
+    /// has to give up, and leaves as much to others as it has beyond its request. An urgent instance may take what is
+    /// left in this way.
+    pub(crate) fn handler(
+        account: &Arc<Account>,
+        preopens: u64,
+        priority: Priority,
+    ) -> Result<Self, Shortage> {
         let mut usage = account.usage.lock();
         if usage.handlers > 0 {
             let each = usage.expected.bytes();
             let total = (usage.handlers * each).max(usage.instance_bytes) + account.heap.bytes() + each;
-            if each == 0 || usage.stalled > 0 || total > usage.admission_limit() {
+            if each == 0 || usage.stalled > 0 || total > account.admission_limit(&usage, priority) {
                 return Err(Shortage::MemoryLimit);
             }
-            if total.saturating_sub(usage.request).max(each) > account.node.free() {
+            let left_to_others =
+                if priority == Priority::Urgent { 0 } else { total.saturating_sub(usage.request) };
+            if left_to_others.max(each) > account.node.free() {
                 return Err(Shortage::NodeMemory);
             }
         }
-        let (slot, preopens) = match (account.handlers.take(1), account.descriptors.take(preopens)) {
+        let leases = match priority {
+            Priority::Normal => (account.handlers.take(1), account.descriptors.take(preopens)),
+            // Clients may have used up the container's own shares.
+            Priority::Urgent => {
+                (account.node.handlers.share().take(1), account.node.descriptors.share().take(preopens))
+            }
+        };
+        let (slot, preopens) = match leases {
             (Some(slot), Some(preopens)) => (slot, preopens),
             (slot, _) => {
                 let is_first = usage.handlers == 0;
@@ -194,11 +208,16 @@ impl InstanceAccount {
         if self.account.guest_bytes(&usage).saturating_add(bytes) > usage.limit {
             return Err(Shortage::MemoryLimit);
         }
+        if !self.account.pod.reserve(bytes) {
+            return Err(Shortage::PodMemory);
+        }
         if !self.account.node.reserve(bytes, transient) {
+            self.account.pod.record(bytes, 0);
             return Err(Shortage::NodeMemory);
         }
         usage.instance_bytes += bytes;
         usage.charged += bytes;
+        usage.charged_to_pod += bytes;
         usage.peak = usage.peak.max(usage.charged);
         self.bytes += bytes;
         self.pending = bytes;
@@ -210,7 +229,10 @@ impl InstanceAccount {
         let mut stalled: Option<StallGuard> = None;
         while let Err(shortage) = self.try_grow(bytes, transient) {
             let since = stalled.get_or_insert_with(|| StallGuard::new(&self.account)).since;
-            self.request_memory(shortage, bytes.saturating_add(transient), since)?;
+            // Transient bytes do not count against a pod's limit.
+            let wanted =
+                if shortage == Shortage::PodMemory { bytes } else { bytes.saturating_add(transient) };
+            self.request_memory(shortage, wanted, since)?;
             tokio::time::sleep(STALL_RETRY_INTERVAL).await;
         }
         Ok(true)
@@ -229,9 +251,8 @@ impl InstanceAccount {
             // If all instances wait for each other, this one gives way.
             return if stalled < handlers || is_reclaiming { Ok(()) } else { Err(self.overloaded(shortage)) };
         }
-        if shortage == Shortage::NodeMemory
-            && since.elapsed() < RELIEF_TIMEOUT
-            && self.account.node.reclaim_memory(&self.account, wanted) == ReclaimOutcome::InProgress
+        if since.elapsed() < RELIEF_TIMEOUT
+            && self.account.reclaim_memory(shortage, wanted) == ReclaimOutcome::InProgress
         {
             return Ok(());
         }
@@ -253,6 +274,7 @@ impl InstanceAccount {
                     self.account.usage.lock().limit
                 )
             }
+            (Shortage::PodMemory, _) => self.account.pod.oom_message(total),
             // The container holds nothing yet, so its end would free nothing.
             (_, Role::Handler { has_started: false, .. }) if total <= self.account.node.budget() => {
                 return self.overloaded(shortage);
@@ -279,8 +301,15 @@ impl InstanceAccount {
         // Reclaiming memory takes this lock again.
         drop(usage);
         let node = &self.account.node;
-        let overdraft = node.overdraft();
-        let shortage = if is_over_limit { Shortage::MemoryLimit } else { Shortage::NodeMemory };
+        let pod_overdraft = self.account.pod.overdraft();
+        let overdraft = node.overdraft().max(pod_overdraft);
+        let shortage = if is_over_limit {
+            Shortage::MemoryLimit
+        } else if pod_overdraft > 0 {
+            Shortage::PodMemory
+        } else {
+            Shortage::NodeMemory
+        };
         if !is_over_limit && overdraft == 0 {
             self.overdrawn = 0;
             return Ok(());
@@ -291,7 +320,7 @@ impl InstanceAccount {
             if has_siblings {
                 node.reclaim_idle()
             } else {
-                node.reclaim_memory(&self.account, 0) == ReclaimOutcome::InProgress
+                self.account.reclaim_memory(shortage, 0) == ReclaimOutcome::InProgress
             }
         };
         if !is_over_limit && self.overdrawn <= MAX_OVERDRAFT && is_relieved() {

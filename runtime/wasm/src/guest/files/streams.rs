@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use wasmtime_wasi::p2::{InputStream, OutputStream, Pollable, StreamError, StreamResult};
 use wasmtime_wasi::runtime::AbortOnDropJoinHandle;
 
-use crate::account::heap::Owner;
+use crate::account::Payer;
 use crate::fs::{FileKind, Handle, Position};
 
 /// The most bytes of one read or write.
@@ -25,7 +25,7 @@ fn start_operation<T: Send + 'static>(
     if let Some(state) = (&mut operation).now_or_never() {
         return state;
     }
-    waiting(wasmtime_wasi::runtime::spawn(Owner::current().poll(operation)))
+    waiting(wasmtime_wasi::runtime::spawn(Payer::current().poll(operation)))
 }
 
 fn failed(error: io::Error) -> StreamError {

@@ -1,5 +1,6 @@
 //! WASI's functions for sockets and names, with the addresses and rules of the [pod's network](crate::net).
 
+mod accepted;
 mod create;
 mod p2;
 mod p3;
@@ -25,6 +26,7 @@ pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     p2::add_to_linker(linker)?;
     if linker.engine().get_concurrency_support() {
         p3::add_to_linker(linker)?;
+        accepted::add_to_linker(linker)?;
     }
     create::add_to_linker(linker)?;
     linker.allow_shadowing(false);

@@ -17,13 +17,18 @@ impl ListeningPorts {
         self.0.insert(local.port());
     }
 
+    /// Whether a socket's local address has one of these ports.
+    pub(super) fn contains(&self, local: SocketAddr) -> bool {
+        self.0.contains(&local.port())
+    }
+
     /// The substitute for the remote address of a socket that has none and does not listen, if it has one of these ports.
     pub(super) fn substitute_peer(&self, local: SocketAddr) -> Option<SocketAddr> {
         let unspecified = match local {
             SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
             SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
         };
-        self.0.contains(&local.port()).then_some(SocketAddr::new(unspecified, 0))
+        self.contains(local).then_some(SocketAddr::new(unspecified, 0))
     }
 }
 

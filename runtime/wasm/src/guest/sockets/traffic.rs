@@ -1,4 +1,5 @@
-//! Counts the data of WASI 0.2 TCP sockets as their container's [traffic](crate::net::traffic).
+//! Counts the data of WASI 0.2 TCP sockets as their container's [traffic](crate::net::traffic), and accepted connections
+//! as its [exchanges](crate::net::exchanges).
 
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, Resource};
@@ -44,6 +45,9 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
             let guest = store.data_mut();
             let accepted = HostTcpSocket::accept(&mut guest.sockets(), this);
             if let Ok((_, input, output)) = &accepted {
+                let exchange = guest.container().exchanges.begin();
+                exchange.watch_input(guest.table().get_mut(input)?);
+                exchange.watch_output(guest.table().get_mut(output)?);
                 count_streams(guest, input, output)?;
             }
             lower(accepted)

@@ -24,7 +24,7 @@ use super::bodies::{self, BodyBudget};
 use super::exchange::{Client, Exchange};
 use super::queue::{self, Queue};
 use super::spin_v1::SpinV1;
-use crate::account::{CpuMetered, InstanceAccount, OutOfMemory, is_overload};
+use crate::account::{CpuMetered, InstanceAccount, OutOfMemory, Priority, Shortage, is_overload};
 use crate::container::{Container, Launch};
 use crate::guest::program::{HandlerPre, Program, RunMode};
 use crate::guest::{Guest, Instantiator};
@@ -39,9 +39,9 @@ pub(super) struct Job {
     pub reply: Reply,
     pub deadline: Instant,
     pub exchange: Arc<Exchange>,
-    /// Whether this is a probe of the kubelet. A probe says nothing about future requests, so no instance
+    /// The probes of the kubelet are urgent. A probe says nothing about future requests, so no instance
     /// is kept warm after it: otherwise every probed container would always have one.
-    pub is_probe: bool,
+    pub priority: Priority,
 }
 
 /// The export of an instance that takes requests.
@@ -118,8 +118,8 @@ impl Pool {
         let (reply, mut answer) = oneshot::channel();
         let client = Client::new(self.container.requests.begin());
         let is_head = request.method() == Method::HEAD;
-        let is_probe = request.extensions().get::<sampan_cri::ProbeRequest>().is_some();
-        let job = Job { request, reply, deadline, exchange: client.exchange.clone(), is_probe };
+        let priority = priority(request.extensions());
+        let job = Job { request, reply, deadline, exchange: client.exchange.clone(), priority };
         let early = if is_serial(self.component.program.fastest()) {
             self.submit_serial(job, &mut answer)?
         } else {
@@ -174,7 +174,12 @@ impl Pool {
             if queue.waiting() >= self.settings.max_waiting {
                 queue.retain(Job::has_client);
             }
-            queue.assign(job, self.settings.max_instances, self.settings.max_waiting)
+            match job.priority {
+                Priority::Normal => queue.assign(job, self.settings.max_instances, self.settings.max_waiting),
+                // An instance that exists would wait for the CPU behind the others.
+                Priority::Urgent if self.container.account.cpu.has_waiting_tasks() => queue.start(job),
+                Priority::Urgent => queue.assign_first(job),
+            }
         };
         match placed {
             queue::Assignment::Start(job) => self.start_worker(job),
@@ -187,8 +192,9 @@ impl Pool {
 
     pub(super) fn start_worker(self: &Arc<Self>, job: Job) {
         let id = self.next_worker.fetch_add(1, Relaxed);
+        let priority = job.priority;
         let work = worker::work(self.clone(), id, job);
-        let work = CpuMetered::new(work, &self.container.account);
+        let work = CpuMetered::with_priority(work, &self.container.account, priority);
         let gone = self.gone.clone();
         sampan_util::spawn(async move {
             tokio::select! {
@@ -230,6 +236,10 @@ impl Pool {
         for exchange in exchanges {
             exchange.has_instance.store(!is_overload, Relaxed);
         }
+        if error.is::<Shortage>() {
+            // No instance has run, and the pod gets an event.
+            return;
+        }
         if is_overload {
             self.container.log.line(&format!("error: {}", error.root_cause()));
         } else if !error.is::<OutOfMemory>() {
@@ -243,6 +253,11 @@ impl Job {
     pub(super) fn has_client(&self) -> bool {
         !self.reply.is_canceled()
     }
+}
+
+/// The priority of a request with these extensions.
+pub(super) fn priority(extensions: &http::Extensions) -> Priority {
+    if extensions.get::<sampan_cri::ProbeRequest>().is_some() { Priority::Urgent } else { Priority::Normal }
 }
 
 /// Whether a program's instances run without workers; see [`serial`].

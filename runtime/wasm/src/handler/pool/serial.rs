@@ -18,7 +18,7 @@ use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
 use wasmtime_wasi_http::{WasiBody, WasiHttpView as _};
 
 use super::{Entry, Failure, Job, Outcome, Pool, Reply};
-use crate::account::{self, CpuMetered, InstanceAccount};
+use crate::account::{self, CpuMetered, InstanceAccount, Priority};
 use crate::container::calls::Depth;
 use crate::guest::Guest;
 use crate::handler::read_ahead::{MAX_DELAY, read_ahead};
@@ -26,7 +26,7 @@ use crate::handler::read_ahead::{MAX_DELAY, read_ahead};
 /// The instances of one component.
 pub(super) struct Instances {
     idle: Mutex<Idle>,
-    /// A permit for each instance that may run.
+    /// A permit for each instance that may run for clients.
     running: Semaphore,
     /// The requests that run or wait.
     requests: AtomicUsize,
@@ -115,12 +115,13 @@ impl Pool {
     ) -> Result<Option<Outcome>, Failure> {
         let others = self.serial.requests.fetch_add(1, Relaxed);
         let counted = RequestGuard(self.clone());
-        if others >= self.settings.max_instances + self.settings.max_waiting {
+        let priority = job.priority;
+        if priority == Priority::Normal && others >= self.settings.max_instances + self.settings.max_waiting {
             return Err(self.busy());
         }
         let deadline = job.deadline;
         let exchange = job.exchange.clone();
-        let mut work = CpuMetered::new(counted.serve(job), &self.container.account);
+        let mut work = CpuMetered::with_priority(counted.serve(job), &self.container.account, priority);
         let mut resume = || (&mut work).now_or_never().is_some();
         let mut has_ended = resume();
         let mut outcome = replies.try_recv().ok().flatten();
@@ -195,13 +196,13 @@ impl Pool {
     }
 
     /// An idle instance or a new one, as soon as there is one for this request.
-    async fn next_instance(&self) -> wasmtime::Result<Instance> {
+    async fn next_instance(&self, priority: Priority) -> wasmtime::Result<Instance> {
         let launch = self.component.launch().await?;
         let attempt = || match self.take_idle() {
             Some(instance) => Ok(Checkout::Idle(instance)),
-            None => self.component.try_reserve(&launch).map(Checkout::New),
+            None => self.component.try_reserve(&launch, priority).map(Checkout::New),
         };
-        match self.component.wait_queue.until(&self.container.account, attempt).await {
+        match self.component.wait_queue.with_priority(&self.container.account, priority, attempt).await? {
             Checkout::Idle(instance) => Ok(instance),
             Checkout::New(account) => {
                 let (store, entry) =
@@ -217,22 +218,21 @@ impl RequestGuard {
     async fn serve(self, job: Job) {
         let pool = &self.0;
         // The semaphore is never closed.
-        let _running = pool.serial.running.acquire().await;
-        // A short request never reaches a point at which its guest could be throttled.
-        if let Some(debt) = pool.container.account.cpu.debt() {
-            tokio::time::sleep(debt).await;
-        }
+        let _running = match job.priority {
+            Priority::Normal => pool.serial.running.acquire().await.ok(),
+            Priority::Urgent => None,
+        };
         // A new request must not overtake those that wait for an instance.
         let idle = if pool.component.wait_queue.is_empty() { pool.take_idle() } else { None };
         let mut instance = match idle {
             Some(instance) => instance,
-            None => match pool.next_instance().boxed().await {
+            None => match pool.next_instance(job.priority).boxed().await {
                 Ok(instance) => instance,
                 Err(error) => return pool.failed(&error, [&job.exchange]),
             },
         };
         job.exchange.has_instance.store(true, Relaxed);
-        if !job.is_probe {
+        if job.priority == Priority::Normal {
             instance.expires = Some(Instant::now() + pool.settings.idle_timeout);
         }
         let reply = Arc::new(Mutex::new(Some(job.reply)));

@@ -16,7 +16,7 @@ use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::handler::{ExpirationError, Prepared, Proxy};
 
 use super::{Entry, Job, Pool, is_serial};
-use crate::account::{Idle, InstanceAccount};
+use crate::account::{Idle, InstanceAccount, Priority};
 use crate::container::Launch;
 use crate::guest::Guest;
 use crate::handler::exchange::Exchange;
@@ -94,11 +94,15 @@ impl WorkerStatus {
 }
 
 /// Waits until another instance fits; returns its account and its first request. Meanwhile the request is in the queue,
-/// where an instance that exists may take it: then the result is `None`.
+/// where an instance that exists may take it: then the result is `None`, as it is for a probe that finds no room.
 async fn wait_for_room(pool: &Pool, launch: &Launch, first: Job) -> Option<(InstanceAccount, Job)> {
+    if first.priority == Priority::Urgent {
+        let account = pool.component.wait_for_room(launch, Priority::Urgent).await.ok()?;
+        return Some((account, first));
+    }
     if pool.component.wait_queue.is_empty()
         && first.has_client()
-        && let Ok(account) = pool.component.try_reserve(launch)
+        && let Ok(account) = pool.component.try_reserve(launch, Priority::Normal)
     {
         return Some((account, first));
     }
@@ -112,7 +116,7 @@ async fn wait_for_room(pool: &Pool, launch: &Launch, first: Job) -> Option<(Inst
         if queue.waiting() == 0 {
             return Ok(None);
         }
-        let account = pool.component.try_reserve(launch)?;
+        let account = pool.component.try_reserve(launch, Priority::Normal)?;
         Ok(queue.pop().map(|job| (account, job)))
     };
     pool.component.wait_queue.until(&pool.container.account, attempt).await
@@ -230,7 +234,8 @@ impl<'a> EventLoop<'a> {
     }
 
     async fn run(mut self, accessor: &Accessor<Guest>, first: Job) -> wasmtime::Result<()> {
-        let mut warm = !first.is_probe;
+        // A probe's instance may be beyond the container's share, so it serves no clients.
+        self.fresh = first.priority == Priority::Normal;
         let mut next = Some(first);
         let mut running = FuturesUnordered::new();
         let idle = self.pool.settings.idle_timeout;
@@ -255,8 +260,7 @@ impl<'a> EventLoop<'a> {
                     next = self.pool.queue.lock().take(self.id, cx.waker());
                     self.offered = next.is_none();
                     if let Some(next) = &next {
-                        if !next.is_probe {
-                            warm = true;
+                        if next.priority == Priority::Normal {
                             idle_since = Instant::now();
                         }
                         continue;
@@ -273,7 +277,7 @@ impl<'a> EventLoop<'a> {
                     counted_idle = Idle::new(account);
                 }
                 let must_give_way = counted_idle.is_none() || reclaim.as_mut().poll(cx).is_ready();
-                if !self.offered || !warm || must_give_way || self.pool.container.stop.is_cancelled() {
+                if !self.offered || must_give_way || self.pool.container.stop.is_cancelled() {
                     return Poll::Ready(Ok(()));
                 }
                 if idle_alarm.as_mut().poll(cx).is_pending() {
@@ -300,7 +304,7 @@ impl<'a> EventLoop<'a> {
         // The guest may be computing; other requests may start only when its event loop waits.
         self.watch.overlap.store(false, Relaxed);
         self.served += 1;
-        let Job { request, reply, deadline, exchange, is_probe: _ } = job;
+        let Job { request, reply, deadline, exchange, priority: _ } = job;
         exchange.has_instance.store(true, Relaxed);
         self.watch.outstanding.lock().push((deadline, exchange));
         let proxy = self.proxy;

@@ -71,6 +71,7 @@ impl Subscriber {
                     spool.remove(file);
                     Ok(())
                 });
+                let removed = self.shared.container().account.cpu.clone().poll(removed);
                 self.spawn(removed.map(|_| Done::Removed).boxed());
             }
             Action::Discarded(topic) => {

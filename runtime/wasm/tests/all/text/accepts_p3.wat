@@ -8,6 +8,10 @@
     (result (result (error $code)))))
   (export "[method]tcp-socket.listen" (func (param "self" (borrow $socket))
     (result (result $accepted (error $code)))))
+  (type $bytes (stream u8))
+  (type $done (future (result (error $code))))
+  (export "[method]tcp-socket.receive" (func (param "self" (borrow $socket)) (result (tuple $bytes $done))))
+  (export "[method]tcp-socket.send" (func (param "self" (borrow $socket)) (param "data" $bytes) (result $done)))
   (export "[method]tcp-socket.get-remote-address" (func (param "self" (borrow $socket))
     (result (result $address (error $code)))))))
 (import "wasi:cli/exit@0.2.12" (instance $exit (export "exit-with-code" (func (param "status-code" u8)))))
@@ -23,6 +27,9 @@
 (core func $bind (canon lower (func $sockets "[method]tcp-socket.bind") (memory $mem) (realloc $realloc)))
 (core func $listen (canon lower (func $sockets "[method]tcp-socket.listen") (memory $mem) (realloc $realloc)))
 (core func $remote (canon lower (func $sockets "[method]tcp-socket.get-remote-address") (memory $mem) (realloc $realloc)))
+(core func $receive (canon lower (func $sockets "[method]tcp-socket.receive") (memory $mem)))
+(core func $send (canon lower (func $sockets "[method]tcp-socket.send")))
+(core func $close (canon resource.drop $socket))
 (core func $read (canon stream.read $connections async (memory $mem)))
 (core func $set (canon waitable-set.new))
 (core func $join (canon waitable.join))
@@ -34,6 +41,9 @@
   (import "h" "bind" (func $bind (param i32 i32 i32 i32 i32 i32 i32 i32 i32 i32 i32 i32 i32 i32)))
   (import "h" "listen" (func $listen (param i32 i32)))
   (import "h" "remote" (func $remote (param i32 i32)))
+  (import "h" "receive" (func $receive (param i32 i32)))
+  (import "h" "send" (func $send (param i32 i32) (result i32)))
+  (import "h" "close" (func $close (param i32)))
   (import "h" "read" (func $read (param i32 i32 i32) (result i32)))
   (import "h" "set" (func $set (result i32)))
   (import "h" "join" (func $join (param i32 i32)))
@@ -44,6 +54,11 @@
   (func $expect-no-peer (param $socket i32)
     (call $remote (local.get $socket) (i32.const 0))
     (if (i32.eqz (i32.load8_u (i32.const 0))) (then (call $exit (i32.const 1)))))
+  ;; The accepted socket arrives at 64. The status -1 means that the read waits.
+  (func $accept (param $connections i32) (param $waitables i32)
+    (if (i32.eq (call $read (local.get $connections) (i32.const 64) (i32.const 1)) (i32.const -1)) (then
+      (call $join (local.get $connections) (local.get $waitables))
+      (drop (call $wait (local.get $waitables) (i32.const 72))))))
   (func (export "run") (result i32) (local $listener i32) (local $connections i32) (local $waitables i32)
     (call $create (i32.const 0) (i32.const 0)) (call $check)
     (local.set $listener (i32.load (i32.const 4)))
@@ -54,20 +69,15 @@
     (call $listen (local.get $listener) (i32.const 0)) (call $check)
     (local.set $connections (i32.load (i32.const 4)))
     (call $expect-no-peer (local.get $listener))
-    ;; The accepted socket arrives at 64. The status -1 means that the read waits.
-    (if (i32.eq (call $read (local.get $connections) (i32.const 64) (i32.const 1)) (i32.const -1)) (then
-      (call $join (local.get $connections) (local.tee $waitables (call $set)))
-      (drop (call $wait (local.get $waitables) (i32.const 72)))))
-    ;; The port of the remote address is at 8.
-    (loop $until-reset
-      (call $remote (i32.load (i32.const 64)) (i32.const 0)) (call $check)
-      (br_if $until-reset (i32.load16_u (i32.const 8))))
-    (call $exit (i32.load8_u (i32.const 10)))
+    (local.set $waitables (call $set))
+    (call $accept (local.get $connections) (local.get $waitables))
+    SERVE
     unreachable)
   (func (export "callback") (param i32 i32 i32) (result i32) unreachable))
 (core instance $i (instantiate $m (with "h" (instance
   (export "memory" (memory $mem)) (export "exit" (func $exit)) (export "create" (func $create))
   (export "bind" (func $bind)) (export "listen" (func $listen)) (export "remote" (func $remote))
+  (export "receive" (func $receive)) (export "send" (func $send)) (export "close" (func $close))
   (export "read" (func $read)) (export "set" (func $set)) (export "join" (func $join)) (export "wait" (func $wait))))))
 (alias core export $i "callback" (core func $callback))
 (func $run async (result (result)) (canon lift (core func $i "run") async (callback $callback)))

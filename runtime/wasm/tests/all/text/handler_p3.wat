@@ -65,6 +65,7 @@
 (core func $fields (canon lower (func $types "[constructor]fields")))
 (core func $response (canon lower (func $types "[static]response.new") (memory $mem)))
 (core func $status (canon lower (func $types "[method]response.set-status-code")))
+(core func $set (canon waitable-set.new))
 (core func $future (canon future.new $trailers))
 (core func $write (canon future.write $trailers async (memory $mem)))
 (core func $return (canon task.return
@@ -76,6 +77,7 @@
   (import "h" "fields" (func $fields (result i32)))
   (import "h" "response" (func $response (param i32 i32 i32 i32 i32)))
   (import "h" "status" (func $status (param i32 i32) (result i32)))
+  (import "h" "set" (func $set (result i32)))
   (import "h" "future" (func $future (result i64)))
   (import "h" "write" (func $write (param i32 i32) (result i32)))
   (import "h" "return" (func $return (param i32 i32 i32 i64 i32 i32 i32 i32)))
@@ -96,6 +98,8 @@
     (call $response (call $fields) (i32.const 0) (i32.const 0) (i32.wrap_i64 (call $future)) (i32.const 64))
     (call $return (i32.const 0) (i32.load (i32.const 64))
       (i32.const 0) (i64.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0)))
+  ;; What a task returns in order to wait for ever, without blocking its event loop.
+  (func $forever (result i32) (i32.or (i32.const 2) (i32.shl (call $set) (i32.const 4))))
   (func $refuse
     (call $return (i32.const 1) (i32.const 15)
       (i32.const 0) (i64.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0)))
@@ -111,6 +115,7 @@
   (export "fields" (func $fields))
   (export "response" (func $response))
   (export "status" (func $status))
+  (export "set" (func $set))
   (export "future" (func $future))
   (export "write" (func $write))
   (export "return" (func $return))))))

@@ -287,7 +287,28 @@ pub(crate) fn binds_tcp_p3([a, b, c, d]: [u8; 4]) -> String {
 /// A command of WASI 0.3 that accepts a connection, and asks for its remote address until the port is 0. It exits with the
 /// first byte of that address, with 1 if its listener has a remote address, or with 100 plus an error code.
 pub(crate) fn accepts_tcp_p3(port: u16) -> String {
+    // The port of the remote address is at 8.
+    let serve = "(loop $until-reset
+          (call $remote (i32.load (i32.const 64)) (i32.const 0)) (call $check)
+          (br_if $until-reset (i32.load16_u (i32.const 8))))
+        (call $exit (i32.load8_u (i32.const 10)))";
+    serves_tcp_p3(port, serve)
+}
+
+/// A command of WASI 0.3 that echoes the data of its first connection, and drops that when a second one comes.
+pub(crate) fn echoes_tcp_p3(port: u16) -> String {
+    let serve = "(call $receive (i32.load (i32.const 64)) (i32.const 0))
+        (drop (call $send (i32.load (i32.const 64)) (i32.load (i32.const 0))))
+        (i32.load (i32.const 64))
+        (call $accept (local.get $connections) (local.get $waitables))
+        (call $close)
+        (call $accept (local.get $connections) (local.get $waitables))";
+    serves_tcp_p3(port, serve)
+}
+
+fn serves_tcp_p3(port: u16, serve: &str) -> String {
     include_str!("accepts_p3.wat")
+        .replace("SERVE", serve)
         .replace("SOCKET_TYPES", &[TUPLES, P3_ERROR_CODE, SOCKET_TYPES].concat())
         .replace("PORT", &port.to_string())
 }
