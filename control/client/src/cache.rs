@@ -303,7 +303,12 @@ impl<K> Reader<K> {
 
     /// Waits for the first list. Returns false if the informer ended before.
     pub async fn synced(&self) -> bool {
-        self.synced.clone().wait_for(|done| *done).await.is_ok()
+        self.synced_when(|| true).await
+    }
+
+    /// The same for the first list at whose end a condition holds.
+    pub async fn synced_when(&self, condition: impl Fn() -> bool) -> bool {
+        self.synced.clone().wait_for(|done| *done && condition()).await.is_ok()
     }
 }
 

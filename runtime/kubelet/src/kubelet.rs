@@ -261,8 +261,12 @@ impl Kubelet {
         let manager = self.manager.clone();
         sampan_util::spawn(background.clone().run_until_cancelled_owned(async move {
             if reader.synced().await {
-                manager.remove_orphans(leftovers);
                 manager.mirrors_complete();
+            }
+            // The node's own copy may lack its newest pods. Without their records, it would start them a second time.
+            let link = manager.context().config.link.as_ref();
+            if reader.synced_when(|| link.is_none_or(|link| link.borrow().has_listed_pods)).await {
+                manager.remove_orphans(leftovers);
             }
         }));
     }
@@ -433,9 +437,8 @@ fn write_interrupted(paths: &Paths, ids: &[ContainerId]) {
             _ => Ok(()),
         }
     } else {
-        kept::to_json(&ids).and_then(|json| {
-            AtomicFile::create(&path, Mode::DEFAULT)?.commit_with(&json, Durability::Unsynced)
-        })
+        kept::to_json(&ids)
+            .and_then(|json| AtomicFile::create(&path, Mode::DEFAULT)?.commit_with(&json, Durability::Full))
     };
     if let Err(error) = written {
         tracing::warn!(path = %path.display(), %error, "failed to write the list of interrupted containers");

@@ -1,6 +1,6 @@
 //! The records of sandboxes and containers on disk, from which a restarted node knows
-//! what ran before. Each has one small file, which is written when the container is created and when it ends. Files
-//! are replaced atomically but not synced: after a power failure a container may be forgotten.
+//! what ran before. Each has one small file, which is written when the container is created and when it ends.
+//! A container's record is on the disk before its guest runs, so that no power failure makes the node start it a second time.
 //!
 //! A restart of the node ends every container. Those that ran are listed as exited (255, `Unknown`), and the kubelet
 //! restarts them as the restart policy says.
@@ -210,6 +210,10 @@ impl Records {
         for name in ["sandboxes", "containers", "files"] {
             fs::create_dir_all(directory.join(name))?;
         }
+        // A synced record is lost all the same if its directory is. A disk that cannot sync fails at the first record.
+        for parent in directory.ancestors().take(2) {
+            drop(sampan_util::file::sync_directory(parent));
+        }
         Ok(Self { directory, overflow })
     }
 
@@ -337,8 +341,7 @@ fn container_path(id: &ContainerId) -> PathBuf {
 
 fn save<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
     let partial = AtomicFile::create_at(path.with_extension("tmp"), path, Mode::DEFAULT)?;
-    // A sync would delay each start and end of a container and wear flash, and `load` drops a damaged record.
-    partial.commit_with(&kept::to_json(record)?, Durability::Unsynced)
+    partial.commit_with(&kept::to_json(record)?, Durability::Full)
 }
 
 fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
@@ -353,6 +356,7 @@ fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
         if !path.is_file() {
             continue;
         }
+        // Versions before 0.7 did not sync them.
         match kept::read_unsynced_json(&path)? {
             Some(record) => records.push(record),
             None => drop(fs::remove_file(&path)),

@@ -422,6 +422,10 @@ impl NodeApi {
                 let page = sampan_util::bounded::collect(body, size_limit()).await?;
                 if ask.core() == "pods" && !mirror.is_being_listed(ask.resource) {
                     mirror.pods_listed().send_replace(position);
+                    self.shared.api_link.send_if_modified(|link| {
+                        link.has_listed_pods = true;
+                        false
+                    });
                 }
                 parts.headers.remove(CONTENT_LENGTH);
                 Ok(Response::from_parts(parts, Body::from(overlaid::list(mirror, ask, position, page))))
