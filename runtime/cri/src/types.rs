@@ -239,7 +239,7 @@ pub struct ContainerExit {
     /// The exit code; 137 for killed and out of memory, 143 for ended by the stop request, 134 for a
     /// trap, 139 for a stack overflow, 255 if unknown.
     pub code: i32,
-    /// `Completed`, `Error`, `OOMKilled`, `ContainerCannotRun` or `Unknown`.
+    /// `Completed`, `Error`, `OOMKilled`, `StartError` or `Unknown`.
     pub reason: String,
     /// For the user: the trap's message, or why it could not run. Often empty.
     pub message: String,

@@ -111,7 +111,7 @@ impl FakeRuntime {
         let command = container.config.command.clone();
         let word = |index: usize| command.get(index).cloned().unwrap_or_default();
         if word(0) == "cannot-start" {
-            self.end(id, 128, "ContainerCannotRun");
+            self.end(id, 128, "StartError");
             return Err(RuntimeError::Start { why: "it cannot be started".into() });
         }
         self.state.lock().containers.get_mut(id).unwrap().status.state =

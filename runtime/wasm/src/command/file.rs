@@ -3,14 +3,14 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use cap_primitives::fs::{OpenOptions, OpenOptionsExt as _};
 use sampan_resources::{Budget, Consumer, Lease};
 use sampan_util::bounded;
 
 use super::base_name;
-use crate::fs::Preopen;
+use crate::fs::{MaterialisedFiles, Volume, inside};
 
 /// The largest module that is read, in bytes.
 const MAX_MODULE_SIZE: u64 = 256 << 20;
@@ -53,17 +53,15 @@ fn read_module(file: &File) -> io::Result<Bytes> {
 ///
 /// # Errors
 /// When the file is no program or cannot be read.
-pub(crate) fn read(preopens: &[Preopen], working_dir: &str, path: &str) -> io::Result<Option<Executable>> {
-    let Some((directory, below)) = locate(preopens, working_dir, path) else { return Ok(None) };
-    let mut options = OpenOptions::new();
-    // Opening a FIFO would otherwise block until it has a writer.
-    options.read(true).custom_flags(libc::O_NONBLOCK);
-    let file = match cap_primitives::fs::open(&directory.open()?, below.as_ref(), &options) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            return Ok(None);
-        }
-        opened => opened?,
-    };
+pub(crate) fn read(
+    files: &MaterialisedFiles,
+    volumes: &[Arc<Volume>],
+    working_dir: &str,
+    path: &str,
+) -> io::Result<Option<Executable>> {
+    let path = absolute(working_dir, path);
+    let (mount, below) = inside::mount(files, volumes, path.as_ref())?;
+    let Some(file) = inside::entry(&mount, below)? else { return Ok(None) };
     if !file.metadata()?.is_file() {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, "permission denied"));
     }
@@ -77,8 +75,8 @@ pub(crate) fn read(preopens: &[Preopen], working_dir: &str, path: &str) -> io::R
     }
 }
 
-/// The volume that contains a path, and the path within it.
-fn locate<'a>(preopens: &'a [Preopen], working_dir: &str, path: &str) -> Option<(&'a Preopen, String)> {
+/// The absolute path without `.` and `..`, by which its volume is found.
+fn absolute(working_dir: &str, path: &str) -> String {
     let full = if path.starts_with('/') { path.to_owned() } else { format!("{working_dir}/{path}") };
     let mut parts: Vec<&str> = Vec::new();
     for part in full.split('/') {
@@ -88,15 +86,7 @@ fn locate<'a>(preopens: &'a [Preopen], working_dir: &str, path: &str) -> Option<
             part => parts.push(part),
         }
     }
-    let full = format!("/{}", parts.join("/"));
-    let below = |directory: &Preopen| match full.strip_prefix(&directory.guest) {
-        Some(rest) if directory.guest == "/" || rest.is_empty() || rest.starts_with('/') => {
-            Some(rest.trim_start_matches('/').to_owned())
-        }
-        _ => None,
-    };
-    let found = preopens.iter().filter_map(|directory| Some((directory, below(directory)?)));
-    found.max_by_key(|(directory, _)| directory.guest.len()).filter(|(_, below)| !below.is_empty())
+    format!("/{}", parts.join("/"))
 }
 
 /// The interpreter after `#!` and at most one argument. For `env NAME` it is `NAME`.
@@ -120,25 +110,17 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::fs::{Preopen, Volumes};
 
     fn preopen(guest: &str, host: &Path) -> Preopen {
         Preopen { host: host.to_owned(), guest: guest.to_owned(), read_only: true }
     }
 
     #[test]
-    fn paths_are_found_in_the_innermost_volume() {
-        let all = ["/", "/data", "/data/bin"].map(|guest| preopen(guest, Path::new("/")));
-        for (working_dir, path, expected) in [
-            ("/", "/data/bin/x", Some(("/data/bin", "x"))),
-            ("/", "/data/binary", Some(("/data", "binary"))),
-            ("/data", "./a/../x", Some(("/data", "x"))),
-            ("/", "../../tmp/x", Some(("/", "tmp/x"))),
-            ("/", "/data", None),
-        ] {
-            let found = locate(&all, working_dir, path);
-            let found = found.as_ref().map(|(directory, below)| (directory.guest.as_str(), below.as_str()));
-            assert_eq!(found, expected, "{path}");
-        }
+    fn paths_begin_in_the_working_directory() {
+        assert_eq!(absolute("/data", "./a/../x"), "/data/x");
+        assert_eq!(absolute("/data", "/bin/x"), "/bin/x");
+        assert_eq!(absolute("/", "../../tmp/x"), "/tmp/x");
     }
 
     #[test]
@@ -166,8 +148,10 @@ mod tests {
         std::fs::write(node.path().join("secret"), &module).unwrap();
         std::os::unix::fs::symlink("module", volume.join("inside")).unwrap();
         std::os::unix::fs::symlink("../secret", volume.join("outside")).unwrap();
-        let all = [preopen("/v", &volume)];
-        let read = |path: &str| read(&all, "/", path);
+        let mut files = MaterialisedFiles::default();
+        files.preopens = vec![preopen("/", node.path()), preopen("/v", &volume)];
+        let volumes = Arc::<Volumes>::default().mount_all_for_test(&files);
+        let read = |path: &str| read(&files, &volumes, "/", path);
         assert_eq!(read("/v/module").unwrap(), Some(Executable::Module(module.clone().into())));
         assert_eq!(read("/v/inside").unwrap(), Some(Executable::Module(module.into())));
         assert_eq!(read("/v/none").unwrap(), None);

@@ -4,11 +4,17 @@
 const PROGRAMS: &str =
     include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/toolbox/programs.txt"));
 
+/// Where commands are looked for in a container without the variable `PATH`.
+pub(crate) const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// Whether the toolbox has a program: `sh`, or a path such as `/bin/sh`.
 #[must_use]
 pub(crate) fn provides(program: &str) -> bool {
-    let name = super::base_name(program);
-    !name.is_empty() && PROGRAMS.lines().any(|known| known == name)
+    let (directory, name) = program.rsplit_once('/').unwrap_or(("bin", program));
+    // A missing script such as `/scripts/sync` must not turn into the program of that name.
+    let is_usual = matches!(super::base_name(directory), "bin" | "sbin" | "busybox")
+        || matches!(name, "busybox" | "toolbox");
+    is_usual && PROGRAMS.lines().any(|known| known == name)
 }
 
 #[cfg(test)]
@@ -23,6 +29,7 @@ mod tests {
             ("/usr/bin/tar", true),
             ("[", true),
             ("docker", false),
+            ("/scripts/sync", false),
             ("", false),
             ("/bin/", false),
         ] {

@@ -2,28 +2,27 @@
 //! ConfigMap, and then the environment.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use sampan_images::{SPIN_TEMPLATE, SPIN_VARIABLE};
 
 use super::Launch;
-use crate::fs::inside;
+use crate::fs::{Handle, inside};
 
 /// The most bytes that a call returns.
 const MAX_BYTES: usize = 4 << 20;
 
 /// The sources of a container's configuration. Blocking.
 struct Sources<'a> {
-    directory: Option<File>,
+    directory: Option<Handle>,
     launch: &'a Launch,
 }
 
 impl<'a> Sources<'a> {
     fn of(launch: &'a Launch) -> io::Result<Self> {
         let path = launch.variable("SAMPAN_CONFIG_DIR").unwrap_or("/etc/config");
-        Ok(Self { directory: inside::directory(&launch.files, path.as_ref())?, launch })
+        Ok(Self { directory: launch.directory(path.as_ref())?, launch })
     }
 
     fn get(&self, key: &str) -> io::Result<Option<String>> {
@@ -56,7 +55,7 @@ impl<'a> Sources<'a> {
             let of_spin = name.strip_prefix(SPIN_VARIABLE).or_else(|| name.strip_prefix(SPIN_TEMPLATE));
             Ok(of_spin.map_or_else(|| name.clone(), str::to_ascii_lowercase))
         });
-        let files = self.directory.as_ref().map(inside::names).transpose()?;
+        let files = self.directory.as_deref().map(inside::names).transpose()?;
         let mut all = BTreeMap::new();
         let mut bytes = 0;
         for key in variables.chain(files.into_iter().flatten()) {

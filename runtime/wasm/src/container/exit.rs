@@ -83,7 +83,7 @@ impl Termination {
             Self::Trap(code, text) => (*code, "Error", shorten(text)),
             Self::Stopped => (TERMINATED, "Error", String::new()),
             Self::Killed => (KILLED, "Error", String::new()),
-            Self::CannotRun(text) => (128, "ContainerCannotRun", shorten(text)),
+            Self::CannotRun(text) => (128, "StartError", shorten(text)),
         };
         ContainerExit { code, reason: reason.to_owned(), message, started_at, finished_at }
     }

@@ -137,6 +137,11 @@ impl Launch {
         self.threads.run(move || work(&launch)).await
     }
 
+    /// See [`inside::directory`].
+    pub(crate) fn directory(&self, path: &Path) -> io::Result<Option<Handle>> {
+        inside::directory(&self.files, &self.volumes, path)
+    }
+
     /// See [`inside::keep`].
     pub(crate) fn keep(&self, directory: &Path, file: File) -> io::Result<Arc<Handle>> {
         inside::keep(&self.files, &self.volumes, directory, file)

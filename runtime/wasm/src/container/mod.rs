@@ -16,12 +16,12 @@ pub(crate) mod state_directory;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use parking_lot::Mutex;
-use sampan_cri::{ContainerConfig, ContainerId, ContainerState, ContainerStatus, RuntimeError, Succession};
+use sampan_cri::{ContainerConfig, ContainerState, ContainerStatus, RuntimeError, Succession};
 use sampan_http::proxy::Proxies;
 use sampan_images::ImageConfig;
 use tokio::sync::OnceCell;
@@ -50,9 +50,6 @@ use crate::stdio::{Pipe, Stdin, Stdio};
 
 /// After the end of a container that has used so many bytes, free pages are returned to the kernel at once.
 const LARGE_PEAK: u64 = 8 << 20;
-/// How long a container's end waits without progress while its copies of single files are written back to volumes, which
-/// may hang.
-const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A container of this run of the node.
 pub(crate) struct Container {
@@ -310,6 +307,7 @@ impl Container {
                 variable,
                 launch.working_dir(),
                 launch.files.clone(),
+                launch.volumes.clone(),
                 launch.threads.clone(),
             );
             Arc::new(Client::new(
@@ -339,23 +337,16 @@ impl Container {
 
     /// The last step of its end: records it in its files, its state and on disk. The caller sends the event.
     pub(crate) async fn finish(&self, ended: Termination, records: &Records) {
-        let launches: Vec<_> = self.launches.iter().filter_map(OnceCell::get).cloned().collect();
         let exit = ended.record(self.started_at(), SystemTime::now());
         let record = {
             let mut record = self.record.lock();
             record.exit = Some((&exit).into());
             record.clone()
         };
-        let has_copies = launches.iter().any(|launch| launch.files.has_copies());
-        if has_copies {
-            self.write_back(launches, records.clone(), record.id.clone()).await;
-        }
         let records = records.clone();
         let account = self.account.clone();
         let saved = tokio::task::spawn_blocking(move || {
-            if !has_copies {
-                records.remove_files(&record.id);
-            }
+            records.remove_files(&record.id);
             account.release_files();
             records.save_container(&record)
         });
@@ -366,30 +357,6 @@ impl Container {
         *self.state.lock() = ContainerState::Exited(exit);
         self.ended.cancel();
         self.sessions.end();
-    }
-
-    /// Writes its copies of single files back, and removes its files. It waits as long as that makes progress: its next run
-    /// would start from a partial file.
-    async fn write_back(&self, launches: Vec<Arc<Launch>>, records: Records, id: ContainerId) {
-        let progress = Arc::new(AtomicU64::new(0));
-        let copied = progress.clone();
-        let mut written = std::pin::pin!(self.threads.start(move || {
-            // Each component has its own copy of a file; that of the first one is written last.
-            for launch in launches.iter().rev() {
-                fs::write_back(&launch.files, &copied);
-            }
-            records.remove_files(&id);
-            Ok(())
-        }));
-        while tokio::time::timeout(WRITE_BACK_TIMEOUT, written.as_mut()).await.is_err() {
-            if progress.swap(0, Relaxed) == 0 {
-                tracing::warn!(
-                    container = self.config.name,
-                    "a container's files are still being written back at its end"
-                );
-                return;
-            }
-        }
     }
 
     /// Whether it takes no new work.

@@ -23,6 +23,11 @@ impl Handle {
         if !self.is_local() || self.kind != FileKind::Directory {
             return Ok(false);
         }
+        // The path may lead to a mounted file, on a file system that can hang or in a volume whose size is being measured.
+        if self.volume.mounted_files.iter().any(|file| !file.source.is_local() || file.source.quota.is_some())
+        {
+            return Ok(false);
+        }
         let medium = if self.volume.is_in_memory { Medium::Memory } else { Medium::Disk };
         match system::cached_file_type(self, path, links, medium) {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(error),

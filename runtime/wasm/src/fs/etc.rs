@@ -34,8 +34,7 @@ impl NameFiles {
             return Ok(());
         }
         for (name, text) in &self.0 {
-            let mut mounted = plan.files.iter().flat_map(|group| &group.files);
-            if mounted.any(|file| file.guest.strip_prefix("/etc/") == Some(name)) {
+            if plan.files.iter().any(|file| file.guest.strip_prefix("/etc/") == Some(name)) {
                 continue;
             }
             // The image may have a link here, which must not be followed.

@@ -109,8 +109,7 @@ impl Handle {
         let mut quota = None;
         if kind == FileKind::Regular {
             volume.register(&file);
-            let single = volume.single_files.iter().find(|(single, _)| *single == identity(&about));
-            quota = single.map(|(_, quota)| quota).or(volume.quota.as_ref());
+            quota = volume.quota.as_ref();
             if let Some(quota) = quota {
                 quota.opened(&about);
             }

@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
-use cap_primitives::fs::{self, OpenOptions, OpenOptionsExt as _};
+use cap_primitives::fs::{self, FollowSymlinks, OpenOptions, OpenOptionsExt as _};
 use sampan_util::bounded;
 
-use super::{Handle, MaterialisedFiles, Preopen, Volume};
+use super::{Handle, MaterialisedFiles, OpenFlags, Preopen, Volume};
 
 /// The mount that contains a path of the container, and the path within it.
 pub(crate) fn locate<'a>(
@@ -22,13 +22,17 @@ pub(crate) fn locate<'a>(
 }
 
 /// Opens a directory; `None` if it does not exist.
-pub(crate) fn directory(files: &MaterialisedFiles, path: &Path) -> io::Result<Option<File>> {
-    let (mount, rest) = locate(files, path)?;
-    open(&mount.open()?, &rest.join("."), libc::O_DIRECTORY)
+pub(crate) fn directory(
+    files: &MaterialisedFiles,
+    volumes: &[Arc<Volume>],
+    path: &Path,
+) -> io::Result<Option<Handle>> {
+    let (root, rest) = mount(files, volumes, path)?;
+    open(&root, &rest.join("."), libc::O_DIRECTORY)?.map(|directory| root.adopt(directory)).transpose()
 }
 
 /// The directory of the mount that contains a path, and the path within it. `volumes` has one for each mount.
-fn mount<'a>(
+pub(crate) fn mount<'a>(
     files: &'a MaterialisedFiles,
     volumes: &[Arc<Volume>],
     path: &'a Path,
@@ -77,17 +81,23 @@ pub(crate) fn writable_directory(
     Ok(parent)
 }
 
+/// Opens an entry of any type for reading; `None` if it does not exist.
+pub(crate) fn entry(directory: &Handle, path: &Path) -> io::Result<Option<File>> {
+    match directory.mounted_file(path, FollowSymlinks::Yes) {
+        Some(file) => file.open(OpenFlags::default())?.try_clone().map(Some),
+        // Opening a named pipe would wait for its writer.
+        None => open(directory, path, libc::O_NONBLOCK | libc::O_NOCTTY),
+    }
+}
+
 /// Opens a regular file for reading; `None` if the directory has none of this name.
-pub(crate) fn file(directory: &File, name: &str) -> io::Result<Option<File>> {
-    // Opening a named pipe would wait for its writer.
-    let Some(file) = open(directory, name.as_ref(), libc::O_NONBLOCK | libc::O_NOCTTY)? else {
-        return Ok(None);
-    };
+pub(crate) fn file(directory: &Handle, name: &str) -> io::Result<Option<File>> {
+    let Some(file) = entry(directory, name.as_ref())? else { return Ok(None) };
     if file.metadata()?.is_file() { Ok(Some(file)) } else { Ok(None) }
 }
 
 /// Reads a regular file of at most `limit` bytes; `None` if the directory has none of this name.
-pub(crate) fn read(directory: &File, name: &str, limit: usize) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read(directory: &Handle, name: &str, limit: usize) -> io::Result<Option<Vec<u8>>> {
     let Some(file) = file(directory, name)? else { return Ok(None) };
     bounded::read_to_end(file, limit as u64).map(Some).map_err(|error| match error.kind() {
         ErrorKind::FileTooLarge => io::Error::other(format!("the file {name} is larger than {limit} bytes")),

@@ -71,6 +71,9 @@ impl Handle {
         if flags.directory && (flags.create || flags.exclusive || flags.truncate) {
             return Err(Errno::INVAL.into());
         }
+        if let Some(file) = self.mounted_file(path, flags.links()) {
+            return file.open(flags);
+        }
         if flags.writes() {
             self.check_changeable()?;
         }
@@ -126,6 +129,7 @@ impl Handle {
 
     pub(crate) fn link(&self, path: &Path, to: &Self, new_path: &Path) -> io::Result<()> {
         self.check_same_volume(to)?;
+        self.check_not_mounted(path)?;
         to.create(new_path, || fs::hard_link(self, path, to, new_path))
     }
 
@@ -139,6 +143,7 @@ impl Handle {
 
     pub(crate) fn rename(&self, path: &Path, to: &Self, new_path: &Path) -> io::Result<()> {
         self.check_same_volume(to)?;
+        self.check_not_mounted(path)?;
         // A trailing slash on either path requires a directory. cap-primitives ignores that of the new path, and leaves that
         // of the old one to the kernel, which follows a link then, unless it is Linux.
         let needs_directory = without_slash(path).or(without_slash(new_path)).is_some();
@@ -154,9 +159,9 @@ impl Handle {
         to.remove_name(new_path, is_replaced, || fs::rename(self, path, to, new_path))
     }
 
-    /// Whether files in this directory may count towards the size of a volume.
+    /// Whether files in this directory count towards the size of a volume.
     fn is_counted(&self) -> bool {
-        self.volume.quota.is_some() || !self.volume.single_files.is_empty()
+        self.volume.quota.is_some()
     }
 
     fn change(&self) -> Option<Change<'_>> {
@@ -195,6 +200,7 @@ impl Handle {
         call: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         self.check_changeable()?;
+        self.check_not_mounted(path)?;
         let _passage = self.volume.gate.pass();
         let Some(mut change) = self.change() else { return call() };
         let old = fs::stat(self, path, FollowSymlinks::No).ok().filter(is_removed);

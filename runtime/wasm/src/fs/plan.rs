@@ -35,17 +35,6 @@ pub(crate) struct Entry {
     pub read_only: bool,
 }
 
-/// Single files under one parent path.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FileGroup {
-    /// The parent path in the guest.
-    pub parent: String,
-    /// The files, by their full path in the guest.
-    pub files: Vec<Entry>,
-    /// Whether all of them are read-only: then the directory for them is read-only too.
-    pub read_only: bool,
-}
-
 /// The plan of a container's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
@@ -53,15 +42,15 @@ pub(crate) struct Plan {
     pub root: Root,
     /// Mounted directories, shallow ones first.
     pub directories: Vec<Entry>,
-    /// Mounted files by parent.
-    pub files: Vec<FileGroup>,
+    /// Mounted files.
+    pub files: Vec<Entry>,
 }
 
 /// Mounts that are impossible together. The texts are for the user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PlanError {
     /// The path in the container cannot be used.
-    #[error("mount path {path:?} must be absolute and free of \"..\"")]
+    #[error("mount path {path:?} must not be empty or contain \"..\"")]
     Path {
         /// The path.
         path: String,
@@ -72,14 +61,6 @@ pub(crate) enum PlanError {
         /// The path.
         path: String,
     },
-    /// A single file would be inside a mounted directory.
-    #[error("mounting the single file {file:?} into the volume mounted at {volume:?} is not supported")]
-    FileInVolume {
-        /// The file's path.
-        file: String,
-        /// The volume's path.
-        volume: String,
-    },
 }
 
 /// Plans the files for `mounts`.
@@ -89,7 +70,7 @@ pub(crate) enum PlanError {
 pub(crate) fn plan(mounts: &[(Mount, Kind)], read_only_root: bool) -> Result<Plan, PlanError> {
     let mut root = if read_only_root { Root::ReadOnly } else { Root::Writable };
     let mut directories: Vec<Entry> = Vec::new();
-    let mut single: Vec<Entry> = Vec::new();
+    let mut files: Vec<Entry> = Vec::new();
     let mut seen: Vec<String> = Vec::new();
     for (mount, kind) in mounts {
         let guest = normalize(&mount.container_path)?;
@@ -101,47 +82,17 @@ pub(crate) fn plan(mounts: &[(Mount, Kind)], read_only_root: bool) -> Result<Pla
         match kind {
             Kind::Directory if entry.guest == "/" => root = Root::Mounted(entry),
             Kind::Directory => directories.push(entry),
-            Kind::File => single.push(entry),
+            Kind::File => files.push(entry),
         }
     }
     directories.sort_by_key(|entry| (entry.guest.matches('/').count(), entry.guest.clone()));
-    let files = group(single, &directories, &root)?;
     Ok(Plan { root, directories, files })
 }
 
-fn group(single: Vec<Entry>, directories: &[Entry], root: &Root) -> Result<Vec<FileGroup>, PlanError> {
-    let mut groups: Vec<FileGroup> = Vec::new();
-    for file in single {
-        let volume = directories.iter().find(|entry| is_below(&file.guest, &entry.guest));
-        if let Some(volume) = volume.map(|entry| entry.guest.clone()) {
-            return Err(PlanError::FileInVolume { file: file.guest, volume });
-        }
-        if let Root::Mounted(_) = root {
-            return Err(PlanError::FileInVolume { file: file.guest, volume: "/".to_owned() });
-        }
-        let parent = match file.guest.rsplit_once('/') {
-            Some(("", _)) | None => "/".to_owned(),
-            Some((parent, _)) => parent.to_owned(),
-        };
-        match groups.iter_mut().find(|group| group.parent == parent) {
-            Some(group) => {
-                group.read_only &= file.read_only;
-                group.files.push(file);
-            }
-            None => groups.push(FileGroup { parent, read_only: file.read_only, files: vec![file] }),
-        }
-    }
-    Ok(groups)
-}
-
-fn is_below(path: &str, directory: &str) -> bool {
-    path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
-}
-
-/// The path with one slash between parts and none at the end.
+/// The absolute path, with one slash between parts and none at the end.
 fn normalize(path: &str) -> Result<String, PlanError> {
     let parts: Vec<_> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
-    if !path.starts_with('/') || parts.contains(&"..") {
+    if path.is_empty() || parts.contains(&"..") {
         return Err(PlanError::Path { path: path.to_owned() });
     }
     Ok(format!("/{}", parts.join("/")))
@@ -176,42 +127,15 @@ mod tests {
     }
 
     #[test]
-    fn single_files_share_a_directory_for_each_parent() {
-        let mounts = [
-            mount("/dev/termination-log", Kind::File, false),
-            mount("/etc/a.conf", Kind::File, true),
-            mount("/etc/b.conf", Kind::File, true),
-            mount("/dev/other", Kind::File, true),
-            mount("/top", Kind::File, true),
-        ];
-        let plan = plan(&mounts, false).unwrap();
-        let seen: Vec<_> =
-            plan.files.iter().map(|g| (g.parent.as_str(), g.files.len(), g.read_only)).collect();
-        assert_eq!(seen, [("/dev", 2, false), ("/etc", 2, true), ("/", 1, true)]);
-    }
-
-    #[test]
     fn impossible_mounts_are_refused_by_name() {
-        let file_in_volume =
-            [mount("/data", Kind::Directory, false), mount("/data/x/file", Kind::File, false)];
-        assert_eq!(
-            plan(&file_in_volume, false),
-            Err(PlanError::FileInVolume { file: "/data/x/file".into(), volume: "/data".into() })
-        );
-        let twice = [mount("/data", Kind::Directory, false), mount("/data/", Kind::Directory, false)];
+        let twice = [mount("/data", Kind::Directory, false), mount("data/", Kind::Directory, false)];
         assert_eq!(plan(&twice, false), Err(PlanError::Twice { path: "/data".into() }));
-        for path in ["data", "/a/../b", ""] {
+        for path in ["/a/../b", ""] {
             assert_eq!(
                 plan(&[mount(path, Kind::Directory, false)], false),
                 Err(PlanError::Path { path: path.into() })
             );
         }
-    }
-
-    #[test]
-    fn a_neighbour_with_a_longer_name_is_not_inside() {
-        let mounts = [mount("/data", Kind::Directory, false), mount("/database/file", Kind::File, false)];
-        assert!(plan(&mounts, false).is_ok());
     }
 
     #[test]

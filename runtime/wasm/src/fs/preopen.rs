@@ -6,6 +6,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::plan::Entry;
+use super::quota::FileId;
 use crate::system::open_without_links;
 
 /// A preopened directory of the guest.
@@ -31,17 +33,18 @@ impl Preopen {
 pub(crate) struct MaterialisedFiles {
     /// The preopened directories, `/` first.
     pub preopens: Vec<Preopen>,
-    /// Copies of writable files that are written back when the container ends: paths in the guest and on the node.
-    pub(super) copies: Vec<(PathBuf, PathBuf)>,
-    /// The writable single files: where each was placed, and its source without links.
-    pub(super) writable_files: Vec<(PathBuf, PathBuf)>,
+    /// The single files.
+    pub(super) mount_points: Vec<MountPoint>,
 }
 
-impl MaterialisedFiles {
-    /// Whether [`super::write_back`] has something to do.
-    pub(crate) fn has_copies(&self) -> bool {
-        !self.copies.is_empty()
-    }
+/// Where a single file is mounted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct MountPoint {
+    pub file: Entry,
+    /// The guest's path of the preopened directory that has it.
+    pub preopen: String,
+    /// Its own directory.
+    pub parent: FileId,
 }
 
 pub(super) fn with_path(path: &Path, error: &io::Error) -> io::Error {

@@ -7,12 +7,19 @@ use std::sync::Arc;
 
 use sampan_cri::VolumeLimit;
 
-use super::{Handle, MaterialisedFiles, Preopen, Volumes};
+use super::{Handle, MaterialisedFiles, Preopen, Volume, Volumes};
 use crate::account::{FileThreads, Writer};
 
 impl Volumes {
     /// A directory as a container without an account has it mounted.
     pub(crate) fn mount_for_test(self: &Arc<Self>, directory: &Path) -> Handle {
+        let mut files = MaterialisedFiles::default();
+        files.preopens.push(Preopen { host: directory.to_owned(), guest: "/".into(), read_only: false });
+        Handle::of_mount(&self.mount_all_for_test(&files)[0], File::open(directory).unwrap().into())
+    }
+
+    /// The same for all directories of a container.
+    pub(crate) fn mount_all_for_test(self: &Arc<Self>, files: &MaterialisedFiles) -> Arc<[Arc<Volume>]> {
         struct NoopWriter;
         impl Writer for NoopWriter {
             fn wrote_to_memory(&self) -> io::Result<()> {
@@ -25,11 +32,7 @@ impl Volumes {
 
             fn report_full(&self, _: &VolumeLimit) {}
         }
-        let mut files = MaterialisedFiles::default();
-        files.preopens.push(Preopen { host: directory.to_owned(), guest: "/".into(), read_only: false });
-        let volumes = self
-            .mount(&files, directory, &FileThreads::new().unwrap(), &(Arc::new(NoopWriter) as _))
-            .unwrap();
-        Handle::of_mount(&volumes[0], File::open(directory).unwrap().into())
+        self.mount(files, &files.preopens[0].host, &FileThreads::new().unwrap(), &(Arc::new(NoopWriter) as _))
+            .unwrap()
     }
 }

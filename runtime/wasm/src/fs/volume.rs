@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sampan_cri::VolumeLimit;
 
-use super::MaterialisedFiles;
 use super::gate::{Gate, Gates};
-use super::quota::{FileId, Quota, identity};
+use super::mounted_file::MountedFile;
+use super::quota::{Quota, identity};
+use super::{Handle, MaterialisedFiles};
 use crate::account::heap::Owner;
 use crate::account::{FileThreads, Writer};
 
@@ -36,7 +37,7 @@ struct OpenFile {
     file: Weak<File>,
 }
 
-/// A preopened directory of a container.
+/// A preopened directory of a container, or the directory of a single file that it mounts.
 pub(crate) struct Volume {
     /// The threads of its container.
     pub threads: FileThreads,
@@ -46,8 +47,8 @@ pub(crate) struct Volume {
     pub(super) quota: Option<Arc<Quota>>,
     /// The gate of its container.
     pub(super) gate: Arc<Gate>,
-    /// The single files of volumes with a quota that are mounted in the container.
-    pub(super) single_files: Vec<(FileId, Arc<Quota>)>,
+    /// The single files that are mounted in it.
+    pub(super) mounted_files: Vec<MountedFile>,
     /// Its path on the node, without links.
     path: Arc<Path>,
     pub(super) is_in_memory: bool,
@@ -109,41 +110,54 @@ impl Volumes {
         writer: &Arc<dyn Writer>,
     ) -> io::Result<Arc<[Arc<Volume>]>> {
         let own_device = own.ancestors().find_map(|path| fs::metadata(path).ok()).map(|found| found.dev());
-        let mut single_files = Vec::new();
-        for (placed, source) in &files.writable_files {
-            if let Some(quota) = self.quota_at(source) {
-                single_files.push((identity(&fs::metadata(placed)?), quota));
-            }
-        }
         let directories =
             files.preopens.iter().filter(|preopen| !preopen.read_only).map(|preopen| &preopen.host);
-        let sources = files.writable_files.iter().map(|(_, source)| source);
+        let sources =
+            files.mount_points.iter().filter(|point| !point.file.read_only).map(|point| &point.file.host);
         // All containers share the table, so none of them is charged for its growth.
         let gate = Owner::NODE.run(|| self.gates.add(directories.chain(sources).cloned().collect()));
-        let volumes = files.preopens.iter().map(|preopen| {
-            let path = preopen.host.clone();
-            let device = fs::metadata(&path)?.dev();
-            let is_in_memory = crate::system::is_in_memory(&path);
+        let volume = |path: &Path, read_only: bool, mounted_files: Vec<MountedFile>| {
+            let device = fs::metadata(path)?.dev();
+            let is_in_memory = crate::system::is_in_memory(path);
             let is_local = is_in_memory || Some(device) == own_device;
-            Ok(Arc::new(Volume {
+            io::Result::Ok(Arc::new(Volume {
                 threads: threads.clone(),
-                read_only: preopen.read_only,
+                read_only,
                 local_device: if is_local { Some(device) } else { None },
-                quota: self.quota_at(&path),
+                quota: self.quota_at(path),
                 gate: gate.clone(),
-                single_files: single_files.clone(),
+                mounted_files,
                 path: path.into(),
                 is_in_memory,
                 node: self.clone(),
                 writer: writer.clone(),
                 reported_at: Mutex::default(),
             }))
-        });
-        volumes.collect()
+        };
+        let mut volumes = Vec::new();
+        for preopen in &files.preopens {
+            let mut mounted_files = Vec::new();
+            for point in files.mount_points.iter().filter(|point| point.preopen == preopen.guest) {
+                let file = &point.file;
+                mounted_files.push(MountedFile {
+                    parent: point.parent,
+                    name: Path::new(&file.guest).file_name().unwrap_or_default().into(),
+                    source: volume(sampan_util::file::parent(&file.host), file.read_only, Vec::new())?,
+                    source_name: file.host.file_name().unwrap_or_default().into(),
+                });
+            }
+            volumes.push(volume(&preopen.host, preopen.read_only, mounted_files)?);
+        }
+        Ok(volumes.into())
     }
 }
 
 impl Volume {
+    /// Opens its directory to look up entries, unless a link has replaced a part of its path. Blocking.
+    pub(super) fn open(self: &Arc<Self>) -> io::Result<Handle> {
+        Ok(Handle::of_mount(self, crate::system::open_without_links(&self.path)?.into()))
+    }
+
     /// Whether opening its directory cannot hang.
     pub(crate) fn is_local(&self) -> bool {
         self.local_device.is_some()

@@ -55,6 +55,8 @@ pub(crate) struct Imports {
     pub readiness: bool,
     /// Whether it can notice the stop request.
     pub shutdown: bool,
+    /// Whether it is the toolbox, which alone imports that interface.
+    pub toolbox: bool,
 }
 
 /// A linked image.

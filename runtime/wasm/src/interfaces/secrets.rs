@@ -39,7 +39,7 @@ pub struct Secret(SecretValue);
 /// Reads a key's file. Blocking.
 fn read(launch: &Launch, key: &str) -> io::Result<Option<Vec<u8>>> {
     let path = launch.variable("SAMPAN_SECRETS_DIR").unwrap_or("/etc/secrets");
-    match inside::directory(&launch.files, path.as_ref())? {
+    match launch.directory(path.as_ref())? {
         Some(directory) if config::is_file_name(key) => inside::read(&directory, key, MAX_BYTES),
         _ => Ok(None),
     }

@@ -22,7 +22,7 @@ use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use super::pool::{Accounting, IDLE_TIMEOUT, MAX_IDLE};
 use super::*;
 use crate::account::Payer;
-use crate::fs::{MaterialisedFiles, Preopen};
+use crate::fs::{MaterialisedFiles, Preopen, Volumes};
 use crate::net::{HostNetwork, PodConnectivity, Transport};
 
 /// The address of the name `upstream`.
@@ -112,7 +112,8 @@ impl Node {
             certificates: Certificates::new(
                 variable,
                 "/etc",
-                files,
+                files.clone(),
+                Arc::<Volumes>::default().mount_all_for_test(&files),
                 crate::account::FileThreads::new().unwrap(),
             ),
             pool: Pool::new(self.clone(), self.ended.clone()),

@@ -19,6 +19,9 @@ pub(super) enum StartError {
     ForeignHandler(ForeignHandler),
     #[error("the pod has no IP address")]
     NoAddress,
+    /// Its command names no program.
+    #[error("{0}")]
+    Command(String),
     /// Its files cannot be created, or a port is not available.
     #[error(transparent)]
     Io(#[from] io::Error),

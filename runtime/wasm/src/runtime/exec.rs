@@ -223,7 +223,7 @@ impl Inner {
 
     /// Finds the program that a command names: a file of the container, the container's own program, or a program
     /// of the toolbox. Also returns the command's arguments.
-    async fn resolve_program(
+    pub(super) async fn resolve_program(
         self: &Arc<Self>,
         container: &Arc<Container>,
         own: Arc<Program>,
@@ -235,10 +235,21 @@ impl Inner {
             _ => return Err(RuntimeError::Start { why: "no command specified".to_owned() }),
         };
         let cannot = |why: String| RuntimeError::Start { why: format!("exec {name:?}: {why}") };
-        if name.contains('/') || name.ends_with(".wasm") {
-            let path = name.clone();
+        let is_own = |name: &str| {
+            !own.imports.toolbox && own.command().is_some() && is_own(name, &container.config, &own)
+        };
+        let paths = if name.contains('/') || name.ends_with(".wasm") {
+            vec![name.clone()]
+        } else if is_own(&name) || toolbox::provides(&name) {
+            Vec::new()
+        } else {
+            let directories = surroundings.variable("PATH").unwrap_or(toolbox::DEFAULT_PATH).split(':');
+            directories.map(|directory| format!("{directory}/{name}")).collect()
+        };
+        for found_at in paths {
+            let path = found_at.clone();
             let read = surroundings.blocking(move |launch| {
-                let found = file::read(&launch.files.preopens, launch.working_dir(), &path)?;
+                let found = file::read(&launch.files, &launch.volumes, launch.working_dir(), &path)?;
                 Ok::<_, std::io::Error>(found.map(|found| match found {
                     Executable::Module(module) => Ok((Digest::of(&module), module)),
                     Executable::Script(interpreter) => Err(interpreter),
@@ -252,13 +263,14 @@ impl Inner {
                     return Ok((program, command));
                 }
                 Some(Err(interpreter)) => {
-                    command.splice(..0, interpreter);
+                    command.splice(..1, interpreter.into_iter().chain([found_at]));
+                    break;
                 }
                 None => {}
             }
         }
         let program = command.first().map_or("", String::as_str);
-        if is_own(program, &container.config, &own) && own.command().is_some() {
+        if is_own(program) || (own.imports.toolbox && toolbox::provides(program)) {
             return Ok((own, command));
         }
         if toolbox::provides(program) {
@@ -266,6 +278,9 @@ impl Inner {
             let load = async move { inner.toolbox().await };
             let program = self.loading.join(None, load).await.map_err(cannot)?;
             return Ok((program, command));
+        }
+        if program != name {
+            return Err(cannot(format!("its interpreter {program:?} is not in the toolbox")));
         }
         Err(cannot("executable file not found in the container, its image or the toolbox".to_owned()))
     }

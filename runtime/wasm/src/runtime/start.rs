@@ -268,8 +268,8 @@ impl Inner {
             return self.fail_start(id, &linked, StartError::ForeignHandler(handler)).await;
         }
         let command_slot = take_command(&container)?;
-        let launch = match self.launch(&container, &program).await {
-            Ok(launch) => launch,
+        let (program, launch) = match self.main_command(&container, program).await {
+            Ok(found) => found,
             Err(error) => return self.fail_start(id, &linked, error).await,
         };
         let forwarded = host_ports::of_command(
@@ -333,6 +333,24 @@ impl Inner {
             return Err(error);
         }
         Ok(forwarded)
+    }
+
+    /// The program that a container runs, and its launch. In the toolbox, the container's command selects one as that of
+    /// `exec` does. Any other image has only its module.
+    async fn main_command(
+        self: &Arc<Self>,
+        container: &Arc<Container>,
+        own: Arc<Program>,
+    ) -> Result<(Arc<Program>, Arc<Launch>), StartError> {
+        let launch = self.launch(container, &own).await?;
+        if !own.imports.toolbox || container.config.command.is_empty() {
+            return Ok((own, launch));
+        }
+        match self.resolve_program(container, own, launch.arguments().to_vec(), &launch).await {
+            Ok((program, arguments)) => Ok((program, Arc::new(launch.of_command(arguments, Vec::new())))),
+            Err(RuntimeError::Start { why }) => Err(StartError::Command(why)),
+            Err(error) => Err(StartError::Command(chain(&error))),
+        }
     }
 
     pub(super) async fn launch(

@@ -346,7 +346,7 @@ async fn a_port_in_use_fails_the_start_with_the_address() {
     let error = node.runtime.start_container(&id).await.unwrap_err();
     assert!(matches!(&error, RuntimeError::Start { why } if why.contains("127.42.8.8:18081")), "{error}");
     let exit = node.ended(&id).await;
-    assert_eq!((exit.code, exit.reason.as_str()), (128, "ContainerCannotRun"));
+    assert_eq!((exit.code, exit.reason.as_str()), (128, "StartError"));
 }
 
 #[tokio::test]

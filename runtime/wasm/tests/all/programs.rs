@@ -111,7 +111,7 @@ async fn a_handler_for_another_host_does_not_complete_and_a_server_without_socke
         .await
         .unwrap();
     assert!(node.runtime.start_container(&id).await.is_err());
-    assert_eq!(node.ended(&id).await.reason, "ContainerCannotRun");
+    assert_eq!(node.ended(&id).await.reason, "StartError");
     assert!(warning(&mut events, "UnsupportedExport").await.contains("rebuild it with a current Spin SDK"));
 
     pod.start(serving(&node.image(Flavor::CoreP1, &text::spinner()), &[8080])).await;

@@ -73,10 +73,7 @@ fn common<'a>(linker: &'a mut Linker<Guest>, version: &str) -> wasmtime::Result<
 
 fn define_descriptor(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     types.resource("descriptor", ResourceType::host::<Descriptor>(), |mut store, rep| {
-        // The handle is dropped last, since it decides where the file is closed.
-        store.data_mut().table().delete(Resource::<Descriptor>::new_own(rep))?;
-        store.data_mut().files.open.remove(&rep);
-        Ok(())
+        store.data_mut().remove_handle(rep)
     })
 }
 
@@ -120,6 +117,13 @@ impl Guest {
             .get(&descriptor.rep())
             .cloned()
             .ok_or_else(|| wasmtime::Error::msg("unknown file descriptor"))
+    }
+
+    /// Removes a descriptor. The handle is dropped last, since it decides where the file is closed.
+    fn remove_handle(&mut self, number: u32) -> wasmtime::Result<()> {
+        self.table().delete(Resource::<Descriptor>::new_own(number))?;
+        self.files.open.remove(&number);
+        Ok(())
     }
 
     /// Gives the guest a file that was opened with these flags.
@@ -202,13 +206,12 @@ macro_rules! for_version {
             })
         }
 
-        fn metadata_at(path: &str, lookup: types::PathFlags) -> super::Access<'_> {
-            let follows = lookup.contains(types::PathFlags::SYMLINK_FOLLOW);
-            super::Access::MetadataAt(path, cap_primitives::fs::FollowSymlinks::follow(follows))
+        fn links(lookup: types::PathFlags) -> cap_primitives::fs::FollowSymlinks {
+            cap_primitives::fs::FollowSymlinks::follow(lookup.contains(types::PathFlags::SYMLINK_FOLLOW))
         }
 
         fn define_others(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
-            use super::Access::{Metadata, Other};
+            use super::Access::{Metadata, MetadataAt, Other};
             use types::{Advice, NewTimestamp as Time, PathFlags};
             delegate!(instance, advise(offset: u64, length: u64, advice: Advice), Other);
             delegate!(instance, sync_data(), Other);
@@ -216,12 +219,15 @@ macro_rules! for_version {
             delegate!(instance, get_flags(), Metadata);
             delegate!(instance, get_type(), Metadata);
             delegate!(instance, set_times(accessed: Time, modified: Time), Other);
-            delegate!(instance, set_times_at(lookup: PathFlags, path: String, accessed: Time, modified: Time), Other);
+            delegate!(instance, set_times_at(lookup: PathFlags, path: String, accessed: Time, modified: Time), Other,
+                mounted(path, lookup) => set_times(accessed, modified));
             delegate!(instance, stat(), Metadata);
-            delegate!(instance, stat_at(lookup: PathFlags, path: String), metadata_at(&path, lookup));
+            delegate!(instance, stat_at(lookup: PathFlags, path: String), MetadataAt(&path, links(lookup)),
+                mounted(path, lookup) => stat());
             delegate!(instance, readlink_at(path: String), Other);
             delegate!(instance, metadata_hash(), Metadata);
-            delegate!(instance, metadata_hash_at(lookup: PathFlags, path: String), metadata_at(&path, lookup));
+            delegate!(instance, metadata_hash_at(lookup: PathFlags, path: String), MetadataAt(&path, links(lookup)),
+                mounted(path, lookup) => metadata_hash());
             Ok(())
         }
     };

@@ -164,6 +164,24 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// If a single file is mounted at a path, lets the directory's descriptor stand for that file. Then returns the file, and
+    /// the entry that the caller must put back.
+    async fn enter_mounted(
+        &mut self,
+        fd: i32,
+        lookup: i32,
+        (path, length): (i32, i32),
+    ) -> Result<Option<(Arc<Handle>, Descriptor)>, Error> {
+        let Ok(directory) = self.directory(fd) else { return Ok(None) };
+        let path = self.string(path, length)?;
+        let Some(file) = directory.open_mounted(&path, links(lookup)).await.map_err(errno)? else {
+            return Ok(None);
+        };
+        let new = entry(&file, OpenFlags::default()).map_err(errno)?;
+        let old = replace(self.wasi, |known| Arc::ptr_eq(known, &directory.file), new)?;
+        Ok(Some((file, old)))
+    }
+
     /// The first buffer of a vector that is not empty. Programs call again for the others, as after any short transfer.
     fn buffer(&self, vector: i32, count: i32) -> Result<GuestPtr<[u8]>, Error> {
         if count.cast_unsigned() as usize > self.fuel / size_of::<u64>() {
@@ -387,9 +405,22 @@ macro_rules! delegate {
     ($linker:ident, $name:ident($($argument:ident: $type:ty),*)) => {
         delegate!($linker, $name($($argument: $type),*), |call, _fd| None)
     };
-    ($linker:ident, $name:ident($($argument:ident: $type:ty),*), |$call:ident, $fd:ident| $in_place:expr) => {
+    (
+        $linker:ident, $name:ident($($argument:ident: $type:ty),*), |$call:ident, $fd:ident| $in_place:expr
+        $(, mounted($lookup:ident, $path:expr) => $on_file:ident($($passed:ident),*))?
+    ) => {
         define!($linker, $name($fd: i32 $(, $argument: $type)*), |$call| {
             crate::account::yield_if_due().await;
+            $(match $call.enter_mounted($fd, $lookup, $path).await {
+                Ok(None) => {}
+                Err(error) => return lower(Err(error)),
+                Ok(Some((file, directory))) => {
+                    let standard = standard::$on_file($call.wasi, &mut $call.memory, $fd, $($passed),*);
+                    let code = file.volume.threads.enter(standard).await;
+                    replace($call.wasi, |known| Arc::ptr_eq(known, &file.file), directory)?;
+                    return code;
+                }
+            })?
             let entry: Option<Descriptor> = $in_place;
             let standard = standard::$name($call.wasi, &mut $call.memory, $fd, $($argument),*);
             let code = match $call.files.get(&$fd) {
@@ -433,12 +464,16 @@ pub(crate) fn add_to_core_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Re
     delegate!(linker, fd_filestat_set_times(accessed: i64, modified: i64, flags: i32));
     delegate!(linker, fd_seek(offset: i64, whence: i32, result: i32), |call, fd| call.allow_in_place(fd, Access::Metadata));
     delegate!(linker, path_filestat_get(lookup: i32, path: i32, length: i32, result: i32), |call, fd| {
-        let links = FollowSymlinks::follow(lookup.cast_unsigned() & Lookupflags::SYMLINK_FOLLOW.bits() != 0);
-        call.string(path, length).ok().and_then(|path| call.allow_in_place(fd, Access::MetadataAt(&path, links)))
-    });
-    delegate!(linker, path_filestat_set_times(lookup: i32, path: i32, length: i32, accessed: i64, modified: i64, flags: i32));
+        call.string(path, length).ok().and_then(|path| call.allow_in_place(fd, Access::MetadataAt(&path, links(lookup))))
+    }, mounted(lookup, (path, length)) => fd_filestat_get(result));
+    delegate!(linker, path_filestat_set_times(lookup: i32, path: i32, length: i32, accessed: i64, modified: i64, flags: i32),
+        |call, fd| None, mounted(lookup, (path, length)) => fd_filestat_set_times(accessed, modified, flags));
     delegate!(linker, path_readlink(path: i32, length: i32, buffer: i32, size: i32, result: i32));
     Ok(())
+}
+
+fn links(lookup: i32) -> FollowSymlinks {
+    FollowSymlinks::follow(lookup.cast_unsigned() & Lookupflags::SYMLINK_FOLLOW.bits() != 0)
 }
 
 fn open_flags(lookup: i32, open: i32, rights: i64, modes: Fdflags) -> Result<OpenFlags, Error> {

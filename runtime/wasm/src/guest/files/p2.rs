@@ -23,7 +23,10 @@ type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
 /// Runs wasmtime's method; on the container's threads if it may block.
 macro_rules! delegate {
-    ($instance:ident, $name:ident($($argument:ident: $type:ty),*), $access:expr) => {
+    (
+        $instance:ident, $name:ident($($argument:ident: $type:ty),*), $access:expr
+        $(, mounted($path:ident, $lookup:ident) => $on_file:ident($($passed:ident),*))?
+    ) => {
         $instance.func_wrap_async(
             &method(stringify!($name)),
             |mut store: Store<'_>, (this, $($argument,)*): (Receiver, $($type,)*)| {
@@ -31,6 +34,24 @@ macro_rules! delegate {
                     crate::account::yield_if_due().await;
                     let guest = store.data_mut();
                     let threads = guest.container().threads.clone();
+                    // If a single file is mounted at the path, the method without a path is called on that file.
+                    $(
+                        let directory = guest.handle(&this)?;
+                        match directory.open_mounted(&$path, links($lookup)).await {
+                            Ok(None) => {}
+                            Err(error) => return Ok((Err(code(error)),)),
+                            Ok(Some(file)) => {
+                                let file = guest.add_handle(file, Default::default())?;
+                                let number = file.rep();
+                                let result = threads.enter(HostDescriptor::$on_file(&mut guest.filesystem(), file, $($passed),*)).await;
+                                guest.remove_handle(number)?;
+                                return match result {
+                                    Ok(value) => Ok((Ok(value),)),
+                                    Err(error) => Ok((Err(error.downcast()?),)),
+                                };
+                            }
+                        }
+                    )?
                     let entry = guest.allow_in_place(&this, $access)?;
                     let mut files = guest.filesystem();
                     let call = HostDescriptor::$name(&mut files, this, $($argument),*);

@@ -41,15 +41,37 @@ type StreamOutcome = Result<(), ErrorCode>;
 
 /// Runs wasmtime's method; on the container's threads if it may block.
 macro_rules! delegate {
-    ($instance:ident, $name:ident($($argument:ident: $type:ty),*), $access:expr) => {
+    (
+        $instance:ident, $name:ident($($argument:ident: $type:ty),*), $access:expr
+        $(, mounted($path:ident, $lookup:ident) => $on_file:ident($($passed:ident),*))?
+    ) => {
         $instance.func_wrap_concurrent(
             &method(stringify!($name)),
             |accessor: &Accessor<Guest>, (this, $($argument,)*): (Receiver, $($type,)*)| {
                 Box::pin(async move {
                     crate::account::yield_if_due().await;
-                    let entry = accessor.with(|mut store| store.data_mut().allow_in_place(&this, $access))?;
                     let threads = accessor.with(|mut store| store.data_mut().container().threads.clone());
                     let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
+                    // If a single file is mounted at the path, the method without a path is called on that file.
+                    $(
+                        let directory = accessor.with(|mut store| store.data_mut().handle(&this))?;
+                        match directory.open_mounted(&$path, links($lookup)).await {
+                            Ok(None) => {}
+                            Err(error) => return Ok((Err(code(error)),)),
+                            Ok(Some(file)) => {
+                                let file = accessor.with(|mut store| store.data_mut().add_handle(file, Default::default()))?;
+                                let number = file.rep();
+                                let call = <WasiFilesystem as HostDescriptorWithStore<Guest>>::$on_file(&files, file, $($passed),*);
+                                let result = threads.enter(call).await;
+                                accessor.with(|mut store| store.data_mut().remove_handle(number))?;
+                                return match result {
+                                    Ok(value) => Ok((Ok(value),)),
+                                    Err(error) => Ok((Err(error.downcast()?),)),
+                                };
+                            }
+                        }
+                    )?
+                    let entry = accessor.with(|mut store| store.data_mut().allow_in_place(&this, $access))?;
                     let call = <WasiFilesystem as HostDescriptorWithStore<Guest>>::$name(&files, this, $($argument),*);
                     let result = if entry.is_some() { call.await } else { threads.enter(call).await };
                     if let Some(entry) = entry {

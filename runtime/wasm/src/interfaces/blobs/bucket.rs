@@ -84,13 +84,13 @@ impl Bucket {
     }
 
     pub(super) fn exists(&self) -> io::Result<bool> {
-        Ok(inside::directory(&self.launch.files, &self.path)?.is_some())
+        Ok(self.launch.directory(&self.path)?.is_some())
     }
 
-    pub(super) fn directory(&self) -> io::Result<File> {
+    pub(super) fn directory(&self) -> io::Result<Handle> {
         let missing =
             || io::Error::new(ErrorKind::NotFound, format!("the container {:?} does not exist", self.name));
-        inside::directory(&self.launch.files, &self.path)?.ok_or_else(missing)
+        self.launch.directory(&self.path)?.ok_or_else(missing)
     }
 
     /// The directory of a bucket that exists, if its volume can be written.
@@ -131,7 +131,7 @@ impl Bucket {
     }
 
     pub(super) fn names(&self) -> io::Result<Names> {
-        let visible = inside::names(&self.directory()?)?
+        let visible = inside::names(&*self.directory()?)?
             .filter(|name| !name.as_ref().is_ok_and(|name| name.starts_with('.')));
         let names: Box<dyn Iterator<Item = _> + Send> =
             Box::new(visible.map(|name| Ok(percent_decode_str(&name?).decode_utf8_lossy().into_owned())));

@@ -41,7 +41,7 @@ pub(super) struct Session {
 
 /// Opens a database's file for locking it; creates it if it does not exist. Blocking.
 fn open_file(launch: &Launch, path: &Path, name: &str) -> io::Result<Arc<Handle>> {
-    let existing = inside::directory(&launch.files, path)?.map(|directory| inside::file(&directory, name));
+    let existing = launch.directory(path)?.map(|directory| inside::file(&directory, name));
     if let Some(file) = existing.transpose()?.flatten() {
         return launch.keep(path, file);
     }

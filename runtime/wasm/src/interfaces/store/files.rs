@@ -89,7 +89,7 @@ fn header(name: &str, key: &str) -> String {
     if name.starts_with(HASHED) { encode(key) + "\n" } else { String::new() }
 }
 
-pub(super) fn get(directory: &File, key: &str) -> io::Result<Option<Vec<u8>>> {
+pub(super) fn get(directory: &Handle, key: &str) -> io::Result<Option<Vec<u8>>> {
     let name = file_name(directory, key)?;
     let header = header(&name, key).len();
     let Some(mut bytes) = inside::read(directory, &name, header + MAX_VALUE_BYTES)? else { return Ok(None) };
@@ -129,7 +129,11 @@ pub(crate) fn remove(directory: &Handle, name: &str) -> io::Result<()> {
 }
 
 /// About `room` bytes of keys from the directory's entry number `cursor` on, and the next cursor.
-pub(super) fn keys(directory: &File, cursor: u64, mut room: usize) -> io::Result<(Vec<String>, Option<u64>)> {
+pub(super) fn keys(
+    directory: &Handle,
+    cursor: u64,
+    mut room: usize,
+) -> io::Result<(Vec<String>, Option<u64>)> {
     let mut keys = Vec::new();
     let mut next = None;
     for (index, name) in (0..).zip(inside::names(directory)?).filter(|(index, _)| *index >= cursor) {

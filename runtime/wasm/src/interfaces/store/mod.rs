@@ -7,7 +7,6 @@ mod spin;
 pub(super) mod wasi;
 mod wasi_draft;
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -45,11 +44,11 @@ impl Bucket {
     /// Runs `work` on the directory; a store without one is empty.
     async fn read<T: Default + Send + 'static>(
         &self,
-        work: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Handle) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let path = self.path.clone();
         self.launch
-            .blocking(move |launch| match inside::directory(&launch.files, &path)? {
+            .blocking(move |launch| match launch.directory(&path)? {
                 Some(directory) => work(&directory),
                 None => Ok(T::default()),
             })
