@@ -115,7 +115,8 @@ impl Manager {
                 let stale = {
                     let mut inner = slot.inner.lock();
                     let fields = |pod: &Pod| (pod.metadata.labels.clone(), pod.metadata.annotations.clone());
-                    let stale = fields(&inner.pod) != fields(&pod);
+                    let stale = fields(&inner.pod) != fields(&pod)
+                        || spec::mounted_volumes(&inner.pod).ne(spec::mounted_volumes(&pod));
                     inner.pod = pod;
                     stale
                 };
@@ -152,8 +153,8 @@ impl Manager {
         state.settled = spec::is_terminal(spec::reported_phase(&pod));
         state.halting = *self.halting.lock();
         state.allocation.given = resize::restore_allocation(&pod);
-        self.restore_restart_counts(&pod, &mut state);
         let known = self.found.lock().take(&uid, &mut state, &pod, &self.context.interrupted);
+        crate::pod::recall::recall(&pod, &mut state, now);
         let mut verdict = None;
         if state.settled {
             self.release_former_address(&uid);
@@ -177,16 +178,6 @@ impl Manager {
         }
     }
 
-    /// Continues the restart counts of the pod's status if the runtime knows of fewer restarts.
-    fn restore_restart_counts(&self, pod: &Pod, state: &mut PodState) {
-        let Some(status) = &pod.status else { return };
-        let all = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-        for container in all.filter(|container| container.container_id.is_some()) {
-            let next = u32::try_from(container.restart_count).unwrap_or(0).saturating_add(1);
-            state.container_mut(&container.name).first_attempt = next;
-        }
-    }
-
     /// Reserves the pod's resources, or says why the node rejects it. A pod that ran here before is
     /// not checked again.
     fn admit(&self, pod: &Pod, known: bool) -> Option<Verdict> {
@@ -203,7 +194,7 @@ impl Manager {
         None
     }
 
-    /// The first list of pods is complete: removes sandboxes and directories of pods that are not in it.
+    /// A server has listed the pods: removes sandboxes and directories of pods that are not in it.
     pub fn remove_orphans(self: &Arc<Self>, leftovers: Leftovers) {
         let orphans = self.found.lock().rest();
         let known: HashSet<String> = self.slots.uids();
@@ -238,6 +229,9 @@ impl Manager {
         let pod = slot.pod();
         let name = status.name.clone();
         let record = record::record(&self.context, &pod, status).await;
+        if record.exit().is_some() {
+            slot.end_pre_stop(&record.id);
+        }
         self.handle_event(&slot, Event::Container { name, record: Box::new(record) });
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use sampan_client::EventType;
@@ -40,6 +40,9 @@ pub enum ConfigError {
     /// A `subPath` cannot be mounted.
     #[error(transparent)]
     SubPath(#[from] SubPathError),
+    /// A mount inside another volume gets no mount point.
+    #[error("failed to create the mount point {0}")]
+    MountPoint(String, #[source] io::Error),
     /// The file for the termination message cannot be created.
     #[error("failed to create the termination message file")]
     TerminationMessage(#[source] io::Error),
@@ -204,7 +207,7 @@ fn persistent_mounts(request: Request<'_>) -> Vec<String> {
         volume.is_some_and(|volume| volume.persistent_volume_claim.is_some() || volume.host_path.is_some())
     };
     let mounts = request.container.volume_mounts.iter().flatten();
-    mounts.filter(is_persistent).map(|mount| mount.mount_path.clone()).collect()
+    mounts.filter(is_persistent).map(|mount| absolute(&mount.mount_path)).collect()
 }
 
 fn volume<'a>(request: Request<'a>, name: &str) -> Result<&'a Mounted, ConfigError> {
@@ -233,6 +236,7 @@ async fn mounts(
     for (index, wanted) in request.container.volume_mounts.iter().flatten().enumerate() {
         mounts.push(mount(context, request, built, wanted, index).await?);
     }
+    create_mount_points(request, &mounts).await?;
     let message =
         termination_message::create_file(context, request.pod, (request.container, request.attempt), &mounts);
     mounts.extend(message.map_err(ConfigError::TerminationMessage)?);
@@ -264,18 +268,51 @@ async fn mount(
         }
     };
     Ok(Mount {
-        container_path: wanted.mount_path.clone(),
+        container_path: absolute(&wanted.mount_path),
         host_path,
         read_only: volume.read_only || wanted.read_only == Some(true),
     })
 }
 
-/// Expands a `subPathExpr`; every variable in it must be defined.
+/// A relative mount path begins at the root.
+fn absolute(path: &str) -> String {
+    Path::new("/").join(path).display().to_string()
+}
+
+/// Creates the mount points that lie in volumes whose files the node writes. A runtime cannot: they are read-only for it.
+async fn create_mount_points(request: Request<'_>, mounts: &[Mount]) -> Result<(), ConfigError> {
+    let wanted = request.container.volume_mounts.iter().flatten();
+    for inner in mounts {
+        let around = wanted.clone().zip(mounts).filter_map(|(wanted, outer)| {
+            let rest = Path::new(&inner.container_path).strip_prefix(&outer.container_path).ok()?;
+            let is_inside = rest.file_name().is_some() && rest.iter().all(|name| name != "..");
+            is_inside.then_some((wanted, outer, rest))
+        });
+        let Some((wanted, outer, rest)) = around.min_by_key(|(_, _, rest)| rest.iter().count()) else {
+            continue;
+        };
+        if volume(request, &wanted.name)?.content == Content::Written {
+            continue;
+        }
+        let point = outer.host_path.join(rest);
+        let source = inner.host_path.clone();
+        let created = isolated::run(Purpose::Inspect, &inner.host_path, move || {
+            crate::volumes::atomic::create_mount_point(&point, &source)
+        });
+        created
+            .await
+            .map_err(SubPathError::Unresponsive)?
+            .map_err(|error| ConfigError::MountPoint(inner.container_path.clone(), error))?;
+    }
+    Ok(())
+}
+
+/// Expands a `subPathExpr`. Every variable in it needs a value, or the container would get more of the volume than its part.
 fn sub_path_expr(expression: &str, built: &ProcessSpec) -> Result<String, ConfigError> {
     let missing = std::cell::RefCell::new(Vec::new());
     let path = env::expand(expression, |name| {
         let value = built.env.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone());
-        if value.is_none() {
+        if value.as_ref().is_none_or(String::is_empty) {
             missing.borrow_mut().push(name.to_owned());
         }
         value

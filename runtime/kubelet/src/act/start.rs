@@ -18,8 +18,9 @@ use crate::pod::spec;
 use crate::pod::state::{FailureKind, Record, SandboxInfo};
 use crate::volumes::MountedVolumes;
 
-/// The time limit of a `postStart` hook. The container does not count as running before the hook has ended.
-const POST_START_TIMEOUT: Duration = Duration::from_secs(600);
+/// A `postStart` hook may take as long as it needs, but the runtimes want a number. The container does not count as
+/// running before the hook has ended.
+const POST_START_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long a cancelled start still waits for the runtime, which may be blocked by a volume that hangs.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -114,8 +115,12 @@ pub async fn start(
         let why = chain(&error);
         let message = format!("PostStartHook failed: {why}");
         record_event(context, start, EventType::Warning, "FailedPostStartHook", &message);
-        let grace = spec::grace_period(start.pod);
-        let record = super::stop::stop(context, start.pod, &id, grace).await;
+        let stopped = stop_after_failed_hook(context, start, &id);
+        // The pod's own end takes over, with its grace period.
+        let record = match cancel.run_until_cancelled(Box::pin(stopped)).await {
+            Some(record) => record,
+            None => read_record(context, start.pod, &id).await,
+        };
         return StartOutcome::Failed {
             kind: FailureKind::PostStart,
             message: why,
@@ -172,6 +177,19 @@ async fn run_post_start_hook(
     let target = Target { pod: start.pod, container: start.container, id, address };
     let run = hook::run(context, target, hook, POST_START_TIMEOUT);
     cancel.run_until_cancelled(run).await.unwrap_or(Ok(()))
+}
+
+async fn stop_after_failed_hook(
+    context: &Context,
+    start: StartRequest<'_>,
+    id: &ContainerId,
+) -> Option<Record> {
+    let grace = spec::grace_period(start.pod);
+    let address = start.sandbox.addresses.first().copied();
+    let hook =
+        super::stop::run_pre_stop_hook(context, (start.pod, &start.container.name, id), address, grace);
+    let grace = super::stop::after_hook(hook, grace).await;
+    super::stop::stop(context, start.pod, id, grace).await
 }
 
 async fn read_record(context: &Context, pod: &Pod, id: &ContainerId) -> Option<Record> {

@@ -7,7 +7,6 @@ use k8s_openapi::api::core::v1::Pod;
 use sampan_client::EventType;
 use sampan_cri::{ContainerId, ContainerState, RuntimeError};
 use sampan_util::error::chain;
-use tokio_util::sync::CancellationToken;
 
 use super::probe::Target;
 use super::{hook, record};
@@ -21,25 +20,31 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The least time that a container gets to end, however long its hook took.
 const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Runs a container's `preStop` hook within `grace`; returns what is left of `grace`.
-/// `cancel_hook` cancels the hook.
+/// Runs a container's `preStop` hook within `grace`.
 pub async fn run_pre_stop_hook(
     context: &Context,
     (pod, name, id): (&Pod, &str, &ContainerId),
     address: Option<IpAddr>,
     grace: Duration,
-    cancel_hook: &CancellationToken,
-) -> Duration {
-    let Some((_, container)) = spec::container(pod, name) else { return grace };
+) {
+    let Some((_, container)) = spec::container(pod, name) else { return };
     let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
-    let Some(hook) = hook.filter(|_| !grace.is_zero()) else { return grace };
-    let begun = Instant::now();
+    let Some(hook) = hook.filter(|_| !grace.is_zero()) else { return };
     let target = Target { pod, container, id, address };
-    if let Some(Err(error)) = cancel_hook.run_until_cancelled(hook::run(context, target, hook, grace)).await {
+    if let Err(error) = hook::run(context, target, hook, grace).await {
         let message = format!("PreStopHook failed: {}", chain(&error));
         context.record_event(pod, Some(name), EventType::Warning, "FailedPreStopHook", message);
     }
-    grace.saturating_sub(begun.elapsed()).max(MIN_GRACE_PERIOD)
+}
+
+/// Waits for the end of a hook within `grace`; returns what is left of `grace`.
+pub async fn after_hook(hook: impl Future<Output = ()>, grace: Duration) -> Duration {
+    let begun = Instant::now();
+    // The hook has the same time limit, and gets a moment to report that it has passed it.
+    tokio::time::timeout(grace.saturating_add(Duration::from_millis(100)), hook).await.ok();
+    // Runtimes count whole seconds, so a moment less would cost the container one.
+    let taken = Duration::from_secs(begun.elapsed().as_secs());
+    grace.saturating_sub(taken).max(MIN_GRACE_PERIOD)
 }
 
 /// Stops a container and returns its last record. `None`: the runtime does not know the container any more.

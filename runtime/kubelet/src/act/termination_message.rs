@@ -80,7 +80,9 @@ fn innermost_mount<'a>(mounted: impl Iterator<Item = &'a str>, path: &str) -> Op
 /// The message of an ended container, after the runtime's own message about its end.
 pub(super) async fn read(context: &Context, pod: &Pod, status: &ContainerStatus) -> String {
     let sampan_cri::ContainerState::Exited(exit) = &status.state else { return String::new() };
-    let Some((_, container)) = spec::container(pod, &status.name) else { return exit.message.clone() };
+    let ephemeral = crate::pod::ephemeral::container(pod, &status.name);
+    let container = spec::container(pod, &status.name).map(|(_, container)| container);
+    let Some(container) = container.or(ephemeral.as_ref()) else { return exit.message.clone() };
     let file = context.paths.termination_message(spec::uid(pod), &status.name, status.attempt);
     let mounted = container.volume_mounts.iter().flatten().map(|mount| mount.mount_path.as_str());
     let inside = innermost_mount(mounted, message_path(container)).map(|(_, rest)| rest);

@@ -11,10 +11,10 @@ use crate::context::Context;
 use crate::pod::spec;
 use crate::volumes::claims::NodeLabels;
 use crate::volumes::set_up::{ImageFiles, used_volumes};
-use crate::volumes::{Outcome, VolumeError, image as image_volume};
+use crate::volumes::{Outcome, image as image_volume};
 
-/// Sets up the volumes or updates them. `None`: it failed, and an event says why.
-pub async fn set_up(context: &Context, pod: &Pod, addresses: &[IpAddr]) -> Option<Outcome> {
+/// Sets up the volumes or updates them.
+pub async fn set_up(context: &Context, pod: &Pod, addresses: &[IpAddr]) -> Outcome {
     let node = {
         let node = context.node.read();
         NodeLabels { name: node.name.clone(), labels: node.labels.clone() }
@@ -23,38 +23,28 @@ pub async fn set_up(context: &Context, pod: &Pod, addresses: &[IpAddr]) -> Optio
     let security = spec::spec(pod).and_then(|spec| spec.security_context.as_ref());
     let group = security.and_then(|security| security.fs_group).and_then(|group| u32::try_from(group).ok());
     let group = group.filter(|_| context.config.images.has_linux());
-    let images = match images(context, pod).await {
-        Ok(images) => images,
-        Err(error) => {
-            context.record_event(pod, None, EventType::Warning, "FailedMount", chain(&error));
-            return None;
-        }
-    };
-    match context.volumes.set_up(pod, &context.pod_addresses(addresses), &node, &images, group).await {
-        Ok(outcome) => {
-            for warning in &outcome.warnings {
-                context.record_event(pod, None, EventType::Warning, "MemoryMediumUnavailable", warning);
-            }
-            for claim in &outcome.emptied {
-                let message = format!(
-                    "The claim \"{claim}\" is older than this pod, but had no directory on this node, and begins empty. If it has had \
-                     data, 'sampan snapshot restore FILE --claim {}/{claim}' brings back a backup",
-                    spec::namespace(pod)
-                );
-                context.record_event(pod, None, EventType::Warning, "ClaimBeginsEmpty", message);
-            }
-            Some(outcome)
-        }
-        Err(error) => {
-            context.record_event(pod, None, EventType::Warning, "FailedMount", chain(&error));
-            None
-        }
+    let images = images(context, pod).await;
+    let outcome = context.volumes.set_up(pod, &context.pod_addresses(addresses), &node, images, group).await;
+    for warning in &outcome.warnings {
+        context.record_event(pod, None, EventType::Warning, "MemoryMediumUnavailable", warning);
     }
+    for claim in &outcome.emptied {
+        let message = format!(
+            "The claim \"{claim}\" is older than this pod, but had no directory on this node, and begins empty. If it has had \
+             data, 'sampan snapshot restore FILE --claim {}/{claim}' brings back a backup",
+            spec::namespace(pod)
+        );
+        context.record_event(pod, None, EventType::Warning, "ClaimBeginsEmpty", message);
+    }
+    for error in &outcome.errors {
+        context.record_event(pod, None, EventType::Warning, "FailedMount", chain(error));
+    }
+    outcome
 }
 
 /// The directories with the files of the images that the pod mounts as volumes. Each image is fetched when the pod
 /// starts; the pod keeps the same files from then on.
-async fn images(context: &Context, pod: &Pod) -> Result<ImageFiles, VolumeError> {
+async fn images(context: &Context, pod: &Pod) -> ImageFiles {
     let used = used_volumes(pod);
     let volumes = spec::spec(pod).and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     let mut images = ImageFiles::new();
@@ -64,10 +54,9 @@ async fn images(context: &Context, pod: &Pod) -> Result<ImageFiles, VolumeError>
             Some(files) => image::restore_volume(context, pod, source, files).await,
             None => image::ensure_volume(context, pod, source).await,
         };
-        let files = files.map_err(|source| VolumeError { volume: volume.name.clone(), source })?;
         images.insert(volume.name.clone(), files);
     }
-    Ok(images)
+    images
 }
 
 /// Removes the pod's volumes.

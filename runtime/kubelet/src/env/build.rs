@@ -181,7 +181,7 @@ fn from_value_source(
                 .map(|(_, c)| c)
                 .ok_or_else(|| DownwardApiError::ContainerNotFound(name.to_owned()))?,
         };
-        return Ok(Some(resource::value(selector, subject, inputs.allocatable)?));
+        return Ok(Some(resource::value(selector, inputs.pod, subject, inputs.allocatable)?));
     }
     let key_not_found = |kind, name: &str, key: &str| EnvError::KeyNotFound {
         key: key.to_owned(),

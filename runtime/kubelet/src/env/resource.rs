@@ -1,14 +1,15 @@
 //! `resourceFieldRef`: a container's own limits and requests as numbers.
 
-use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use sampan_api::quantity::Quantity;
 
 use super::error::DownwardApiError;
 use crate::pod::resources::{self, Amounts};
 
-/// The value of a selector for `container`. Without a limit the value is the node's allocatable amount.
+/// The value of a selector for `container`. Without a limit the value is the pod's, or else the node's allocatable amount.
 pub fn value(
     selector: &ResourceFieldSelector,
+    pod: &Pod,
     container: &Container,
     allocatable: &Amounts,
 ) -> Result<String, DownwardApiError> {
@@ -20,6 +21,7 @@ pub fn value(
         _ if !known => return Err(unsupported()),
         "limits" => resources::limit(container, resource)
             .filter(|limit| !limit.is_zero())
+            .or_else(|| resources::pod_level_limits(pod).get(resource).copied())
             .or_else(|| allocatable.get(resource).copied())
             .unwrap_or_default(),
         "requests" => resources::request(container, resource).unwrap_or_default(),
@@ -71,13 +73,13 @@ mod tests {
             let selector: ResourceFieldSelector =
                 serde_json::from_value(json!({ "resource": resource, "divisor": divisor })).unwrap();
             assert_eq!(
-                value(&selector, &container, &allocatable).as_deref(),
+                value(&selector, &Pod::default(), &container, &allocatable).as_deref(),
                 Ok(want),
                 "{resource} / {divisor}"
             );
         }
         let wrong: ResourceFieldSelector =
             serde_json::from_value(json!({ "resource": "limits.gpu" })).unwrap();
-        assert!(value(&wrong, &container, &allocatable).is_err());
+        assert!(value(&wrong, &Pod::default(), &container, &allocatable).is_err());
     }
 }

@@ -59,7 +59,12 @@ pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> PodDiskUsage {
     let mut containers: HashMap<String, Vec<PathBuf>> =
         spec::containers(&pod).map(|(_, container)| (container.name.clone(), Vec::new())).collect();
     let mut measured = HashMap::new();
+    let mut messages = HashMap::new();
     for (name, record) in slot.running() {
+        messages.insert(
+            name.clone(),
+            manager.context().paths.termination_message(&slot.uid, &name, record.attempt),
+        );
         if let Some((bytes, inodes)) = runtime.own_files_usage(&record.id).await {
             measured.insert(name.clone(), DiskUsage { bytes, inodes });
         }
@@ -85,7 +90,10 @@ pub(crate) async fn measure(manager: &Manager, slot: &Slot) -> PodDiskUsage {
                 .iter()
                 .map(|path| usage::with_unlinked(path, &*runtime))
                 .chain(measured.remove(&name));
-            pod_usage.containers.insert(name, files.chain([log]).sum());
+            // The file of the termination message is mounted, and so is not among the container's own.
+            let message = messages.get(&name).and_then(|path| path.symlink_metadata().ok());
+            let message = message.map(|file| DiskUsage { bytes: file.len(), inodes: 1 });
+            pod_usage.containers.insert(name, files.chain(message).chain([log]).sum());
         }
         for (name, source, path) in volumes {
             if empty_dir::is_size_enforced(&source, &path) {

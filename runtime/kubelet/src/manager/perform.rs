@@ -1,5 +1,6 @@
 //! Carries out actions: each in a task of its own that sends the pod an event when it ends.
 
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,6 +90,9 @@ impl Manager {
                     manager.handle_event(&slot, Event::StartDone { name, result: StartOutcome::Cancelled });
                 });
             }
+            Action::BeginPreStop { name, id, grace } => {
+                self.begin_pre_stop(&slot, &pod, &name, &id, grace);
+            }
             Action::Stop { name, id, grace } => {
                 sampan_util::spawn(manager.stop(slot, pod, name, id, grace));
             }
@@ -114,22 +118,53 @@ impl Manager {
             }
             refusal
         };
+        let is_accepted = refusal.is_none();
         self.handle_event(slot, Event::ResizeDecided { wanted: shares(&pod), refusal });
+        // Volumes of the downward API show the resources.
+        if is_accepted {
+            self.handle_event(slot, Event::ReferencesChanged);
+        }
     }
 
     async fn set_up_volumes(self: Arc<Self>, slot: Arc<Slot>, pod: Arc<Pod>) {
-        let event = match volumes::set_up(&self.context, &pod, &slot.addresses()).await {
-            Some(outcome) => {
-                // Stored before the event, which may start containers that mount them.
-                slot.inner.lock().volumes = Arc::new(outcome.mounted);
-                if !outcome.outdated.is_empty() {
-                    self.handle_event(&slot, Event::SubPathsChanged { containers: outcome.outdated });
-                }
-                Event::VolumesMounted { resync_at: outcome.resync_at }
-            }
-            None => Event::VolumesFailed,
+        let outcome = volumes::set_up(&self.context, &pod, &slot.addresses()).await;
+        // Stored before the event, which may start containers that mount them. One whose update has failed stays as it is.
+        Arc::make_mut(&mut slot.inner.lock().volumes).extend(outcome.mounted);
+        if !outcome.outdated.is_empty() {
+            self.handle_event(&slot, Event::SubPathsChanged { containers: outcome.outdated });
+        }
+        let event = if outcome.errors.is_empty() {
+            Event::VolumesMounted { resync_at: outcome.resync_at }
+        } else {
+            Event::VolumesFailed
         };
         self.handle_event(&slot, event);
+    }
+
+    /// Begins a container's `preStop` hook, unless that has happened. The token is cancelled at the hook's end.
+    fn begin_pre_stop(
+        &self,
+        slot: &Slot,
+        pod: &Arc<Pod>,
+        name: &str,
+        id: &ContainerId,
+        grace: Duration,
+    ) -> CancellationToken {
+        let ended = match slot.inner.lock().pre_stops.entry(id.clone()) {
+            Entry::Occupied(begun) => return begun.get().clone(),
+            Entry::Vacant(entry) => entry.insert(CancellationToken::new()).clone(),
+        };
+        let context = self.context.clone();
+        let address = slot.addresses().first().copied();
+        let pod = pod.clone();
+        let name = name.to_owned();
+        let id = id.clone();
+        let at_end = ended.clone().drop_guard();
+        sampan_util::spawn(ended.clone().run_until_cancelled_owned(async move {
+            stop::run_pre_stop_hook(&context, (&pod, &name, &id), address, grace).await;
+            drop(at_end);
+        }));
+        ended
     }
 
     async fn stop(
@@ -138,20 +173,10 @@ impl Manager {
         pod: Arc<Pod>,
         name: String,
         id: ContainerId,
-        mut grace: Duration,
+        grace: Duration,
     ) {
-        let cancel_hook = CancellationToken::new();
-        let before = slot.inner.lock().cancels.insert(name.clone(), cancel_hook.clone());
-        match before {
-            // An earlier stop with a longer grace period is in progress.
-            Some(before) => before.cancel(),
-            None => {
-                let address = slot.addresses().first().copied();
-                grace =
-                    stop::run_pre_stop_hook(&self.context, (&pod, &name, &id), address, grace, &cancel_hook)
-                        .await;
-            }
-        }
+        let hook = self.begin_pre_stop(&slot, &pod, &name, &id, grace);
+        let grace = stop::after_hook(hook.cancelled(), grace).await;
         let is_final = {
             let inner = slot.inner.lock();
             crate::pod::spec::is_deleted(&inner.pod) || inner.state.verdict.is_some() || inner.state.gone
@@ -160,7 +185,7 @@ impl Manager {
             crate::act::workload::retire(&self.context, &pod, &id).await;
         }
         let record = stop::stop(&self.context, &pod, &id, grace).await;
-        slot.inner.lock().cancels.remove(&name);
+        slot.end_pre_stop(&id);
         // The record goes first: after `StopDone` alone, the plan would see a running container and stop it again.
         if let Some(record) = record {
             self.handle_event(&slot, Event::Container { name: name.clone(), record: Box::new(record) });

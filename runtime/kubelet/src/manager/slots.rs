@@ -34,6 +34,8 @@ pub(super) struct Inner {
     pub(super) volumes: Arc<MountedVolumes>,
     /// Cancels the start of a container, by container name.
     pub(super) cancels: HashMap<String, CancellationToken>,
+    /// The `preStop` hooks that have begun. A token is cancelled when its hook has ended, and ends the hook in turn.
+    pub(super) pre_stops: HashMap<ContainerId, CancellationToken>,
     /// The status that was last passed to the status manager.
     pub(super) reported: Option<PodStatus>,
     /// The containers that were running when the node's shutdown began.
@@ -112,6 +114,13 @@ impl Slot {
         inner.state.is_ending() || inner.state.settled || spec::is_deleted(&inner.pod)
     }
 
+    /// Ends and forgets the `preStop` hook of a container that has ended.
+    pub(super) fn end_pre_stop(&self, id: &ContainerId) {
+        if let Some(ended) = self.inner.lock().pre_stops.remove(id) {
+            ended.cancel();
+        }
+    }
+
     /// The pod's containers and sandboxes in the runtime.
     pub(super) fn runtime_objects(&self) -> (Vec<Record>, Vec<SandboxId>) {
         let inner = self.inner.lock();
@@ -145,6 +154,7 @@ impl Slots {
                 state,
                 volumes: Arc::default(),
                 cancels: HashMap::new(),
+                pre_stops: HashMap::new(),
                 reported: None,
                 interrupted: Vec::new(),
                 next_images: None,

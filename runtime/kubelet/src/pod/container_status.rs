@@ -14,7 +14,9 @@ use super::state::{ContainerHistory, Failure, FailureKind, PodState, Record, Sta
 use super::status::whole_seconds;
 
 /// The scheme of container IDs that the runtime gives without one.
-const SCHEME: &str = "wasm";
+pub(super) const SCHEME: &str = "wasm";
+/// Kubernetes' exit code and reason for a container of which the runtime knows no end.
+pub(super) const UNKNOWN_EXIT: (i32, &str) = (137, "ContainerStatusUnknown");
 
 /// The limit for the termination messages of all of a pod's containers together, in bytes.
 const MAX_MESSAGES_BYTES: usize = 12 << 10;
@@ -34,7 +36,7 @@ pub fn status(
     let (state, last_state) = states(pod, state, role, container, history, now);
     let completed = state.terminated.as_ref().is_some_and(|terminated| terminated.exit_code == 0);
     let (ready, started) = match role {
-        Role::Init => (completed, false),
+        Role::Init => (completed, state.running.is_some()),
         Role::Ephemeral => (false, false),
         Role::Sidecar | Role::Main => (
             history.is_some_and(ContainerHistory::is_ready),
@@ -99,6 +101,10 @@ fn states(
     let previous = history.and_then(ContainerHistory::previous).map(terminated).unwrap_or_default();
     let Some((history, record)) = history.zip(newest) else {
         let failure = history.and_then(|history| history.failure.as_ref());
+        let was_due = state.initialized || spec::init_containers(pod).next().is_none();
+        if role == Role::Main && was_due && super::phase::has_ended(pod, state) {
+            return (never_started(failure), ContainerState::default());
+        }
         return (waiting(pod, state, role, container, failure, now), ContainerState::default());
     };
     match &record.stage {
@@ -127,6 +133,18 @@ fn states(
             (terminated(record), previous)
         }
     }
+}
+
+/// The state of a container whose pod has ended while it waited for its first start.
+fn never_started(failure: Option<&Failure>) -> ContainerState {
+    let cause = failure.map(|failure| format!(": {}", failure.message)).unwrap_or_default();
+    let terminated = ContainerStateTerminated {
+        exit_code: UNKNOWN_EXIT.0,
+        reason: Some(UNKNOWN_EXIT.1.to_owned()),
+        message: Some(format!("the pod ended before the container was started{cause}")),
+        ..Default::default()
+    };
+    ContainerState { terminated: Some(terminated), ..Default::default() }
 }
 
 fn crash_loop(pod: &Pod, container: &Container, delay: std::time::Duration) -> ContainerState {

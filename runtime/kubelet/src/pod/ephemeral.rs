@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStatus, EphemeralContainer,
 use super::container_status;
 use super::plan::{Plan, start_if_idle};
 use super::spec::{self, Role};
-use super::state::PodState;
+use super::state::{PodState, VolumeStage};
 
 /// The pod's ephemeral containers, converted to ordinary ones.
 pub fn containers(pod: &Pod) -> impl Iterator<Item = Container> {
@@ -59,7 +59,9 @@ fn as_container(ephemeral: &EphemeralContainer) -> Container {
 /// Starts the ephemeral containers that have not run yet.
 pub(super) fn advance(pod: &Pod, state: &mut PodState, now: Timestamp, plan: &mut Plan) {
     for container in containers(pod) {
-        if state.newest(&container.name).is_none() {
+        // It may mount a volume that no container has used so far.
+        let awaits_volumes = container.volume_mounts.is_some() && state.volumes.stage == VolumeStage::Syncing;
+        if state.newest(&container.name).is_none() && !awaits_volumes {
             start_if_idle(pod, state, &container, now, plan);
         }
     }

@@ -17,6 +17,8 @@ use super::state::{
 const MOUNT_DELAY: Duration = Duration::from_millis(500);
 /// The longest pause between tries to set up volumes.
 const MOUNT_DELAY_MAX: Duration = Duration::from_secs(122);
+/// The same for an update. The pod's other volumes may have a token, which lasts two minutes beyond its renewal at least.
+const RESYNC_DELAY_MAX: Duration = Duration::from_secs(100);
 /// The pause after a failure that is not about an image.
 const RETRY: Duration = Duration::from_secs(10);
 
@@ -221,7 +223,7 @@ impl PodState {
         // Mounted volumes stay usable if an update fails.
         if volumes.stage == VolumeStage::Syncing {
             volumes.stage = VolumeStage::Mounted;
-            volumes.resync_at = Some(retry_at);
+            volumes.resync_at = Some(later(now, volumes.delay.min(RESYNC_DELAY_MAX)));
         } else {
             volumes.stage = VolumeStage::Failed { retry_at };
         }

@@ -237,11 +237,10 @@ impl Health {
         }
     }
 
-    /// The pod is being deleted: from now on only the readiness probe runs.
-    pub fn end(&mut self, now: Instant) {
-        if !self.is_started() {
-            self.startup = None;
-            self.mark_started(now);
+    /// The pod is being deleted: from now on no probe restarts the container.
+    pub fn end(&mut self) {
+        if let Some(startup) = &mut self.startup {
+            startup.settings.failures = u32::MAX;
         }
         self.liveness = None;
     }
@@ -327,7 +326,7 @@ pub fn update(pod: &Pod, state: &mut PodState, now: Instant) -> Option<Instant> 
         }
         let Some(health) = &mut history.health else { continue };
         if ends {
-            health.end(now);
+            health.end();
         }
         next = next.into_iter().chain(health.next()).min();
     }

@@ -163,15 +163,17 @@ fn a_container_that_does_not_start_in_time_has_failed() {
 }
 
 #[test]
-fn only_readiness_is_asked_for_while_a_pod_ends() {
+fn a_pod_that_ends_is_neither_restarted_nor_taken_for_started() {
     let probe = json!({ "periodSeconds": 1, "failureThreshold": 1 });
     let mut probed = Probed::new(json!({
         "name": "a", "startupProbe": probe, "livenessProbe": probe, "readinessProbe": probe
     }));
-    probed.health.end(probed.start);
-    assert_eq!(probed.until(1, succeeds), ["readiness 0.00", "readiness! 0.50"]);
-    assert_eq!(probed.state(), (true, true, None));
+    probed.health.end();
     probed.until(2, fails);
+    assert_eq!(probed.state(), (false, false, None));
+    probed.until(4, succeeds);
+    assert_eq!(probed.state(), (true, true, None));
+    probed.until(6, fails);
     assert_eq!(probed.state(), (true, false, None));
 }
 

@@ -15,6 +15,7 @@ pub mod phase;
 pub mod plan;
 pub mod pressures;
 pub mod problems;
+pub mod recall;
 pub mod resize;
 pub mod resources;
 pub mod restart;

@@ -3,7 +3,7 @@
 //! [`plan`] looks at the pod's object and at the node's [`PodState`] of it and returns which actions
 //! to carry out and when to plan again. It marks the actions in the state, so that
 //! none is ordered twice; each action ends in an [`super::Event`]. The order of a pod's life:
-//! volumes, sandbox, init containers one after the other, then all other containers at once; at its end
+//! volumes, sandbox, init containers one after the other, then the other containers in their order; at its end
 //! (see [`super::stop`]) containers, sandbox, volumes, and everything else that the node stores for it.
 
 use std::time::Duration;
@@ -62,6 +62,15 @@ pub enum Action {
         name: String,
         /// The container's ID.
         id: ContainerId,
+    },
+    /// Begin the `preStop` hook of a container that is stopped later.
+    BeginPreStop {
+        /// The container's name.
+        name: String,
+        /// The container's ID.
+        id: ContainerId,
+        /// The hook's time limit.
+        grace: Duration,
     },
     /// Ask a container to end, and kill it after `grace`.
     Stop {
@@ -193,7 +202,8 @@ fn is_completed(pod: &Pod, state: &PodState) -> bool {
         && spec::init_containers(pod).any(|(role, container)| {
             role == Role::Init
                 && state.newest(&container.name).is_some_and(|record| {
-                    record.exit().is_some_and(|exit| exit.code != 0)
+                    record.exit().is_some()
+                        && !record.has_succeeded()
                         && !wants_restart(pod, role, container, record)
                         && no_op(state, &container.name)
                 })
@@ -219,8 +229,9 @@ fn no_op(state: &PodState, name: &str) -> bool {
 /// Whether an ended container is to run again.
 pub(super) fn wants_restart(pod: &Pod, role: Role, container: &Container, record: &Record) -> bool {
     let Some(exit) = record.exit() else { return false };
-    if is_outdated(container, record) {
-        return role != Role::Init;
+    // A container that was stopped for its new image gets it whatever its restart policy.
+    if record.unhealthy && is_outdated(container, record) {
+        return true;
     }
     if record.interrupted || record.unhealthy {
         return restart::container_policy(pod, role, container) != restart::Policy::Never;
@@ -256,18 +267,16 @@ fn stop_outdated(
     let (why, grace) = if is_outdated(container, record) {
         (format!("definition changed{}", then(true)), spec::grace_period(pod))
     } else if let Some(kind) = history.health.as_ref().and_then(|health| health.failed()) {
-        record.unhealthy = true;
         (format!("failed {} probe{}", kind.lowercase_name(), then(false)), probe_grace(pod, container, kind))
     } else if given.is_some_and(|given| history.share.needs_restart(container, given)) {
-        record.unhealthy = true;
         ("resize requires restart".to_owned(), spec::grace_period(pod))
     } else if outdated {
-        // It is restarted whatever its exit code.
-        record.unhealthy = true;
         (format!("has subPath mounts whose files changed{}", then(true)), spec::grace_period(pod))
     } else {
         return;
     };
+    // It is restarted whatever its exit code.
+    record.unhealthy = true;
     let id = record.id.clone();
     history.op = Some(Op::Stopping { deadline: later(now, grace) });
     plan.push(Action::RecordEvent {
@@ -295,6 +304,7 @@ fn advance(pod: &Pod, state: &mut PodState, now: Timestamp, plan: &mut Plan) {
         return;
     }
     state.initialized = true;
+    let mut is_earlier_starting = false;
     for (role, container) in spec::containers(pod) {
         let runs_now = match role {
             Role::Init | Role::Ephemeral => continue,
@@ -303,10 +313,15 @@ fn advance(pod: &Pod, state: &mut PodState, now: Timestamp, plan: &mut Plan) {
                 .newest(&container.name)
                 .is_none_or(|record| record.exit().is_none() || wants_restart(pod, role, container, record)),
         };
-        if runs_now {
-            stop_outdated(pod, state, (role, container), now, plan);
-            start_if_idle(pod, state, container, now, plan);
+        // A container's first start in a sandbox waits for those before it, with their `postStart` hooks.
+        let is_first_start = state.current(&container.name).is_none();
+        if !runs_now || (is_first_start && is_earlier_starting) {
+            continue;
         }
+        stop_outdated(pod, state, (role, container), now, plan);
+        start_if_idle(pod, state, container, now, plan);
+        let history = state.container_mut(&container.name);
+        is_earlier_starting |= is_first_start && history.op.is_some() && history.failure.is_none();
     }
 }
 
@@ -364,29 +379,32 @@ fn sandbox_ready(state: &mut PodState, now: Timestamp, plan: &mut Plan) -> bool 
 
 /// Runs init containers in order; true when all have completed (and the sidecars run).
 fn initialize(pod: &Pod, state: &mut PodState, now: Timestamp, plan: &mut Plan) -> bool {
-    let mut through = true;
-    for (role, container) in spec::init_containers(pod) {
+    let has_begun = |name: &str| state.current(name).is_some() || !no_op(state, name);
+    let begun = spec::init_containers(pod).enumerate().filter(|(_, (_, init))| has_begun(&init.name));
+    let reached = begun.last().map_or(0, |(index, _)| index);
+    for (index, (role, container)) in spec::init_containers(pod).enumerate() {
+        let name = &container.name;
         if role == Role::Sidecar {
             stop_outdated(pod, state, (role, container), now, plan);
-        }
-        let done = match (role, state.current(&container.name).map(|record| &record.stage)) {
-            (Role::Sidecar, _) => {
-                state.containers.get(&container.name).is_some_and(ContainerHistory::is_started)
+            start_if_idle(pod, state, container, now, plan);
+            // The restart of a sidecar holds nothing up once a later container has begun.
+            let is_up = no_op(state, name) && state.container_mut(name).is_started();
+            if !is_up && index >= reached {
+                return false;
             }
-            (_, Some(Stage::Exited(exit))) => exit.code == 0,
-            _ => false,
-        };
-        // Sidecars that have started are restarted if they end while later init containers run.
-        if done && (role == Role::Init || no_op(state, &container.name)) {
             continue;
         }
-        let started_before = role == Role::Sidecar && state.current(&container.name).is_some();
-        if through || started_before {
+        // An init container runs again in a new sandbox, unless it may never be restarted.
+        let record = match restart::container_policy(pod, role, container) {
+            restart::Policy::Never => state.newest(name),
+            _ => state.current(name),
+        };
+        if !record.is_some_and(Record::has_succeeded) {
             start_if_idle(pod, state, container, now, plan);
+            return false;
         }
-        through = false;
     }
-    through
+    true
 }
 
 /// Starts a container that is neither running nor starting, unless it must wait for its back-off.
@@ -399,11 +417,21 @@ pub(super) fn start_if_idle(
 ) {
     let given = state.allocation.given.get(&container.name).cloned();
     let history = state.container_mut(&container.name);
+    if history.tried_image != container.image {
+        // Neither the pull of the earlier image nor its back-off may hold up a corrected one.
+        history.failure = None;
+        history.pull = Default::default();
+        if history.tried_image.is_some() && history.op == Some(Op::Starting { cancelled: false }) {
+            history.op = Some(Op::Starting { cancelled: true });
+            plan.push(Action::CancelStart { name: container.name.clone() });
+        }
+    }
     if !history.is_idle() || must_wait(pod, history, container, now, plan) {
         return;
     }
     let attempt = history.newest().map_or(history.first_attempt, |record| record.attempt.saturating_add(1));
     history.op = Some(Op::Starting { cancelled: false });
+    history.tried_image.clone_from(&container.image);
     history.share = resize::AppliedResources::new(given);
     plan.push(Action::Start { name: container.name.clone(), attempt });
 }

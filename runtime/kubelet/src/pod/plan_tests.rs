@@ -144,6 +144,7 @@ impl Driven {
 /// Actions in short form.
 fn show(action: &Action) -> String {
     match action {
+        Action::BeginPreStop { name, .. } => format!("preStop {name}"),
         Action::MountVolumes => "mount".into(),
         Action::SyncVolumes => "sync".into(),
         Action::ReleaseVolumes => "unmount".into(),
@@ -317,7 +318,7 @@ fn a_container_that_cannot_run_is_paced_like_one_that_crashes() {
         pod.now = now;
         let exit = Exit {
             code: 128,
-            reason: "ContainerCannotRun".into(),
+            reason: "StartError".into(),
             message: String::new(),
             started_at: None,
             finished_at: at(now),
@@ -707,4 +708,93 @@ fn an_ephemeral_container_runs_once_beside_the_pod_and_ends_with_it() {
     pod.event(Event::Changed);
     pod.started("d");
     assert_eq!(pod.exited("a", 0), ["event Killing: Stopping container d", "stop d0 30s"]);
+}
+
+impl Driven {
+    fn phase(&self) -> &'static str {
+        crate::pod::phase::phase(&self.pod, &self.state)
+    }
+
+    /// The node starts again with the status that it has reported, and with the runtime's records or without them.
+    fn restart_node(&mut self, is_kept: impl Fn(&Record) -> bool) {
+        self.pod.status = Some(crate::pod::status::status(&self.pod, &self.state, None, &[], at(self.now)));
+        let earlier = std::mem::replace(&mut self.state, PodState::new(at(0)));
+        for (name, history) in earlier.containers {
+            for record in history.records.into_iter().filter(&is_kept) {
+                self.state.container_mut(&name).put(Record { unhealthy: false, ..record });
+            }
+        }
+        crate::pod::recall::recall(&self.pod, &mut self.state, at(self.now));
+        self.plan();
+    }
+}
+
+#[test]
+fn a_container_that_a_probe_has_ended_with_0_is_not_complete_also_after_a_restart_of_the_node() {
+    let container = json!({ "name": "a", "image": "x", "startupProbe": {} });
+    let mut driven = Driven::new(json!({ "restartPolicy": "OnFailure", "containers": [container] }));
+    driven.up();
+    for _ in 0..2 {
+        driven.started("a");
+        driven.unwell("a");
+        driven.plan();
+        driven.stopped("a", 0);
+        assert_eq!(driven.phase(), "Running");
+    }
+    driven.restart_node(|_| true);
+    assert_eq!(driven.phase(), "Running");
+    driven.delete(30);
+    assert_eq!(driven.phase(), "Failed");
+}
+
+#[test]
+fn a_container_without_restarts_is_not_started_again_when_its_record_is_lost() {
+    let mut driven = Driven::simple("Never");
+    driven.started("a");
+    driven.restart_node(|_| false);
+    assert_eq!(driven.phase(), "Failed");
+}
+
+#[test]
+fn a_completed_init_container_runs_again_with_the_node_unless_it_may_never_restart() {
+    for (policy, expected) in [("Never", "start a #0"), ("OnFailure", "start i #1")] {
+        let mut driven = Driven::new(json!({
+            "restartPolicy": policy,
+            "initContainers": [{ "name": "i", "image": "x" }],
+            "containers": [{ "name": "a", "image": "x" }]
+        }));
+        driven.up();
+        driven.started("i");
+        driven.exited("i", 0);
+        driven.restart_node(|_| true);
+        driven.event(Event::VolumesMounted { resync_at: None });
+        assert_eq!(driven.sandbox("s1", 1), [expected]);
+    }
+}
+
+#[test]
+fn a_corrected_image_waits_neither_for_a_pull_nor_for_its_back_off() {
+    let mut driven = Driven::simple("Always");
+    driven.failed("a", FailureKind::Pull);
+    driven.pod.spec.as_mut().unwrap().containers[0].image = Some("y".into());
+    assert_eq!(driven.plan(), ["start a #0"]);
+    driven.pod.spec.as_mut().unwrap().containers[0].image = Some("z".into());
+    assert_eq!(driven.plan(), ["cancel a"]);
+    assert_eq!(
+        driven.event(Event::StartDone { name: "a".into(), result: StartOutcome::Cancelled }),
+        ["start a #0"]
+    );
+}
+
+#[test]
+fn the_containers_own_restart_policy_keeps_its_pod_running() {
+    let container = json!({ "name": "a", "image": "x", "restartPolicy": "OnFailure" });
+    let mut driven = Driven::new(json!({ "restartPolicy": "Never", "containers": [container] }));
+    driven.up();
+    assert_eq!(driven.phase(), "Pending");
+    for (code, phase) in [(1, "Running"), (0, "Succeeded")] {
+        driven.started("a");
+        driven.exited("a", code);
+        assert_eq!(driven.phase(), phase);
+    }
 }

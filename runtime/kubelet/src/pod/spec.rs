@@ -47,7 +47,10 @@ pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, &'a Container)> 
 
 /// The volumes in the containers' `volumeMounts`.
 pub fn mounted_volumes(pod: &Pod) -> impl Iterator<Item = &str> {
-    containers(pod).flat_map(|(_, one)| one.volume_mounts.iter().flatten()).map(|mount| mount.name.as_str())
+    let ephemeral = spec(pod).and_then(|spec| spec.ephemeral_containers.as_ref()).into_iter().flatten();
+    let lists =
+        containers(pod).map(|(_, one)| &one.volume_mounts).chain(ephemeral.map(|one| &one.volume_mounts));
+    lists.flatten().flatten().map(|mount| mount.name.as_str())
 }
 
 /// The volumes in the containers' `volumeDevices`.

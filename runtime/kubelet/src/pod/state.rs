@@ -62,7 +62,7 @@ pub struct Record {
     pub stage: Stage,
     /// Whether it ended only because the node was stopped.
     pub interrupted: bool,
-    /// Whether the kubelet stopped it for a restart (a probe failed, or it gets other resources): it is
+    /// Whether the kubelet stopped it for a restart (a probe failed, or it gets another image or other resources): it is
     /// restarted whatever its exit code.
     pub unhealthy: bool,
 }
@@ -74,6 +74,12 @@ impl Record {
             Stage::Exited(exit) => Some(exit),
             _ => None,
         }
+    }
+
+    /// Whether it has exited with 0. Many programs do so when they are asked to stop, so that does not count if the node's
+    /// shutdown has ended it.
+    pub fn has_succeeded(&self) -> bool {
+        !self.interrupted && self.exit().is_some_and(|exit| exit.code == 0)
     }
 
     /// Whether it is running.
@@ -161,6 +167,10 @@ pub struct ContainerHistory {
     pub op: Option<Op>,
     /// Why the last try to start failed.
     pub failure: Option<Failure>,
+    /// The image of the last try to start.
+    pub tried_image: Option<String>,
+    /// Whether its `preStop` hook has begun ahead of its stop.
+    pub pre_stop_begun: bool,
     /// The back-off between restarts.
     pub crash: Backoff,
     /// The back-off between image pulls.

@@ -44,12 +44,7 @@ pub fn status(
         let status = container_status::status(pod, state, role, container, now);
         if role == Role::Main { main.push(status) } else { init.push(status) }
     }
-    let ending = state.is_ending() || spec::is_deleted(pod);
-    let ended = ending && state.is_idle();
-    let phase = match &state.verdict {
-        Some(_) if ended => "Failed",
-        _ => phase::phase(pod, &init, &main, ended),
-    };
+    let phase = phase::phase(pod, state);
     let verdict = state.verdict.as_ref().filter(|_| phase == "Failed");
     let conditions = conditions::conditions(pod, state, &init, &main, phase);
     // A pod in the node's network has the node's present addresses, not those of its start.

@@ -141,6 +141,9 @@ fn stop_containers(
     for name in &rest {
         stop_container(state, name, deadline, now, plan);
     }
+    for name in &sidecars {
+        begin_pre_stop(pod, state, name, remaining(deadline, now), plan);
+    }
     let is_idle = |state: &PodState, name: &str| {
         state.containers.get(name).is_none_or(super::state::ContainerHistory::is_idle)
     };
@@ -152,6 +155,20 @@ fn stop_containers(
         return false;
     }
     state.is_idle()
+}
+
+/// A sidecar's hook does not wait for the sidecar's turn: it may be what lets the other containers end.
+fn begin_pre_stop(pod: &Pod, state: &mut PodState, name: &str, grace: Duration, plan: &mut Plan) {
+    let hook =
+        spec::container(pod, name).and_then(|(_, container)| container.lifecycle.as_ref()?.pre_stop.as_ref());
+    let history = state.container_mut(name);
+    if hook.is_none() || history.pre_stop_begun || history.op.is_some() {
+        return;
+    }
+    if let Some(record) = history.newest().filter(|record| record.is_running()) {
+        plan.push(Action::BeginPreStop { name: name.to_owned(), id: record.id.clone(), grace });
+        history.pre_stop_begun = true;
+    }
 }
 
 /// The pod's sidecars in order, and all its other containers, ephemeral ones too.

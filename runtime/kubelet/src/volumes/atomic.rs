@@ -21,10 +21,28 @@ const DATA_NEW: &str = "..data_tmp";
 /// Changes the directory to `payload`. Returns whether anything changed.
 pub fn write(volume: &Path, payload: &Payload) -> io::Result<bool> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(volume)?;
-    let current = fs::read_link(volume.join(DATA)).ok();
-    if current.is_some() && is_current(volume, payload) {
-        return Ok(false);
+    let has_changed = !is_current(volume, payload);
+    if has_changed {
+        replace_data(volume, payload)?;
     }
+    // Also without a change: the node may have been killed between these two steps.
+    link_visible(volume, payload)?;
+    Ok(has_changed)
+}
+
+/// Creates an empty file or directory in a volume, on which `source` can be mounted. Updates leave it there.
+pub fn create_mount_point(point: &Path, source: &Path) -> io::Result<()> {
+    if point.exists() {
+        return Ok(());
+    }
+    if source.metadata().is_ok_and(|found| !found.is_dir()) {
+        fs::create_dir_all(sampan_util::file::parent(point))?;
+        return fs::File::create(point).map(drop);
+    }
+    fs::create_dir_all(point)
+}
+
+fn replace_data(volume: &Path, payload: &Payload) -> io::Result<()> {
     let name = new_name(volume);
     let fresh = volume.join(&name);
     fs::DirBuilder::new().mode(0o755).create(&fresh)?;
@@ -37,12 +55,7 @@ pub fn write(volume: &Path, payload: &Payload) -> io::Result<bool> {
     let staged = volume.join(DATA_NEW);
     remove_if_there(&staged)?;
     std::os::unix::fs::symlink(&name, &staged)?;
-    fs::rename(&staged, volume.join(DATA))?;
-    link_visible(volume, payload)?;
-    if let Some(old) = current {
-        crate::paths::remove_tree(&volume.join(old))?;
-    }
-    Ok(true)
+    fs::rename(&staged, volume.join(DATA))
 }
 
 /// Names the cause if a file could not be created because the file system ignores case, as that of macOS does.
@@ -115,16 +128,20 @@ fn collect(directory: &Path, prefix: &str, into: &mut BTreeSet<String>) -> io::R
     Ok(())
 }
 
-/// Creates the links that users see, and removes links without a target.
+/// Creates the links that users see, and removes links without a target and the directories of earlier content.
 fn link_visible(volume: &Path, payload: &Payload) -> io::Result<()> {
     let wanted: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
+    let current = fs::read_link(volume.join(DATA))?;
     // First, because a file system that ignores case would take an old link for a new one.
     for entry in fs::read_dir(volume)? {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        if !name.starts_with("..") && !wanted.contains(&*name) {
+        let kind = entry.file_type()?;
+        if kind.is_symlink() && name != DATA && !wanted.contains(&*name) {
             remove_if_there(&entry.path())?;
+        } else if kind.is_dir() && name.starts_with("..") && current != Path::new(&*name) {
+            crate::paths::remove_tree(&entry.path())?;
         }
     }
     for name in &wanted {
@@ -192,6 +209,20 @@ mod tests {
         assert_eq!(visible(volume), ["a", "c"]);
         assert_eq!(fs::read_to_string(volume.join("a")).unwrap(), "2");
         assert_eq!(fs::read_dir(volume).unwrap().count(), 4, "two links, ..data and its directory");
+    }
+
+    #[test]
+    fn an_interrupted_update_is_completed_and_mount_points_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = dir.path();
+        write(volume, &payload(&[("old", "1", 0o644)])).unwrap();
+        create_mount_point(&volume.join("directory"), volume).unwrap();
+        create_mount_point(&volume.join("file"), &volume.join("old")).unwrap();
+        let content = payload(&[("new", "2", 0o644)]);
+        replace_data(volume, &content).unwrap();
+        write(volume, &content).unwrap();
+        assert_eq!(visible(volume), ["directory", "file", "new"]);
+        assert_eq!(fs::read_dir(volume).unwrap().count(), 5, "these, ..data and its directory");
     }
 
     #[test]

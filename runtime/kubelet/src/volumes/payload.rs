@@ -98,7 +98,7 @@ pub fn downward(
             let name = selector.container_name.as_deref().unwrap_or_default();
             let (_, container) = spec::container(pod, name)
                 .ok_or_else(|| DownwardApiError::ContainerNotFound(name.to_owned()))?;
-            resource::value(selector, container, allocatable)?
+            resource::value(selector, pod, container, allocatable)?
         } else {
             continue;
         };

@@ -24,12 +24,14 @@ use crate::pod::restart::{self, Policy};
 use crate::pod::spec;
 
 /// The directories with the files of images, by the names of the volumes that show them.
-pub type ImageFiles = BTreeMap<String, PathBuf>;
+pub type ImageFiles = BTreeMap<String, Result<PathBuf, SetUpError>>;
 
 /// The result of setting up a pod's volumes.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct Outcome {
-    /// The volumes.
+    /// The volumes that have failed. None of them holds up another.
+    pub errors: Vec<VolumeError>,
+    /// The other volumes.
     pub mounted: MountedVolumes,
     /// When the first token in them must be renewed.
     pub resync_at: Option<Timestamp>,
@@ -95,32 +97,35 @@ impl Volumes {
         pod: &Pod,
         pod_addresses: &PodAddresses,
         node: &NodeLabels,
-        images: &ImageFiles,
+        mut images: ImageFiles,
         group: Option<u32>,
-    ) -> Result<Outcome, VolumeError> {
+    ) -> Outcome {
         let used = used_volumes(pod);
         let volumes = spec::spec(pod).and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
-        // All volumes are prepared before any is written, so a missing object leaves the disk untouched.
+        let mut errors = Vec::new();
         let mut work = Vec::new();
         let mut resync_at = None;
         for volume in volumes.iter().filter(|volume| used.contains(volume.name.as_str())) {
-            let (task, due) = self
-                .prepare(pod, volume, pod_addresses, (node, images))
-                .await
-                .map_err(|source| VolumeError { volume: volume.name.clone(), source })?;
-            resync_at = [resync_at, due].into_iter().flatten().min();
-            work.push((volume.name.clone(), task));
+            match self.prepare(pod, volume, pod_addresses, (node, &mut images)).await {
+                Ok((task, due)) => {
+                    resync_at = [resync_at, due].into_iter().flatten().min();
+                    work.push((volume.name.clone(), task));
+                }
+                Err(source) => errors.push(VolumeError { volume: volume.name.clone(), source }),
+            }
         }
         if work.is_empty() {
-            return Ok(Outcome::default());
+            return Outcome { errors, ..Outcome::default() };
         }
         let (paths, uid) = (self.paths.clone(), spec::uid(pod).to_owned());
         let written = tokio::task::spawn_blocking(move || set_up_on_disk(&paths, &uid, work, group)).await;
         let mut outcome = written.unwrap_or_else(|error| {
-            Err(VolumeError { volume: String::new(), source: SetUpError::Interrupted(error) })
-        })?;
+            errors.push(VolumeError { volume: String::new(), source: SetUpError::Interrupted(error) });
+            Outcome::default()
+        });
+        outcome.errors.append(&mut errors);
         outcome.resync_at = resync_at;
-        Ok(outcome)
+        outcome
     }
 
     /// Removes the pod's volumes.
@@ -140,7 +145,7 @@ impl Volumes {
         pod: &Pod,
         volume: &Volume,
         pod_addresses: &PodAddresses,
-        (node, images): (&NodeLabels, &ImageFiles),
+        (node, images): (&NodeLabels, &mut ImageFiles),
     ) -> Result<(VolumeSetUp, Option<Timestamp>), SetUpError> {
         if source::is_claim(volume) {
             let claim = self.claims.open(pod, volume, node).await?;
@@ -167,8 +172,8 @@ impl Volumes {
             return Ok((VolumeSetUp::HostPath { path: source.path.clone().into() }, None));
         }
         if volume.image.is_some() {
-            let files = images.get(&volume.name).ok_or(SetUpError::ImageNotPulled)?;
-            return Ok((VolumeSetUp::Image { files: files.clone() }, None));
+            let files = images.remove(&volume.name).ok_or(SetUpError::ImageNotPulled)??;
+            return Ok((VolumeSetUp::Image { files }, None));
         }
         let refs = self.objects.fetch(spec::namespace(pod), &ReferencedNames::of_volume(volume)).await?;
         let files = |payload: Payload, plugin, is_secret: bool, content| {
@@ -277,12 +282,7 @@ pub fn used_volumes(pod: &Pod) -> BTreeSet<&str> {
 }
 
 /// Carries out the work on the disk. Paths that users chose have been checked already.
-fn set_up_on_disk(
-    paths: &Paths,
-    uid: &str,
-    work: Vec<(String, VolumeSetUp)>,
-    group: Option<u32>,
-) -> Result<Outcome, VolumeError> {
+fn set_up_on_disk(paths: &Paths, uid: &str, work: Vec<(String, VolumeSetUp)>, group: Option<u32>) -> Outcome {
     let mut outcome = Outcome::default();
     for (volume, task) in work {
         let given = group.filter(|_| task.is_own());
@@ -327,12 +327,12 @@ fn set_up_on_disk(
             }
         });
         match done {
-            Ok(mounted) => outcome.mounted.insert(volume, mounted),
-            Err(source) => return Err(VolumeError { volume, source }),
-        };
+            Ok(mounted) => drop(outcome.mounted.insert(volume, mounted)),
+            Err(source) => outcome.errors.push(VolumeError { volume, source }),
+        }
     }
     outcome.outdated = subpath::outdated(&paths.subpaths(uid), &outcome.mounted);
-    Ok(outcome)
+    outcome
 }
 
 fn mount_pages(path: PathBuf, options: &str) -> Result<Mounted, SetUpError> {

@@ -28,6 +28,15 @@ pub fn resolve(volume: &Mounted, part: &str, copy: &Path) -> Result<PathBuf, Sub
         create_directories(&root, relative)
             .map_err(|source| SubPathError::Create { part: part.to_owned(), source })?;
     }
+    if volume.content != Content::Written && !root.join(relative).exists() {
+        // As in Kubernetes, a missing key gives an empty directory, so that a pod starts without its optional ConfigMap.
+        crate::paths::remove_tree(copy).ok();
+        remove_file(copy)
+            .and_then(|()| fs::create_dir_all(copy))
+            .and_then(|()| fs::write(copy.with_extension(NAME_OF_PART), part))
+            .map_err(|source| SubPathError::Create { part: part.to_owned(), source })?;
+        return Ok(copy.to_owned());
+    }
     let real = root
         .join(relative)
         .canonicalize()
@@ -86,7 +95,7 @@ pub fn outdated(copies: &Path, volumes: &MountedVolumes) -> BTreeSet<String> {
         let configuration = |volume: &&Mounted| volume.content == Content::Configuration;
         let Some(volume) = volumes.get(&volume).filter(configuration) else { continue };
         let Ok(part) = bounded::read_small_string(mount.with_extension(NAME_OF_PART)) else { continue };
-        // If the part was removed, the container is not restarted: it could not start again.
+        // If the part was removed, the container is not restarted: it would lose its file.
         let now = volume.path.join(part);
         if now.exists() && !is_same(&now, &mount) {
             found.insert(container);
@@ -209,6 +218,6 @@ mod tests {
         let again = resolve(&mounted, "k", &first).unwrap();
         assert_eq!(fs::read_to_string(again).unwrap(), "2", "a restart sees the new content");
         assert!(outdated(&copies, &volumes).is_empty());
-        assert!(resolve(&mounted, "nope", &copies.join("v/app/2")).is_err());
+        assert!(resolve(&mounted, "nope", &copies.join("v/app/2")).unwrap().is_dir());
     }
 }

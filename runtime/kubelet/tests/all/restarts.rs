@@ -169,3 +169,13 @@ async fn a_container_that_the_agent_has_only_created_before_its_end_is_replaced(
         assert_eq!(node.runtime.containers().len(), 1, "{policy}");
     }
 }
+
+#[tokio::test]
+async fn a_pod_that_the_shutdown_has_ended_with_0_has_not_succeeded() {
+    let node = TestNode::start().await;
+    node.simple("p", "Never", &["polite"]);
+    node.phase("p", "Running").await;
+    let node = TestNode::start_again(node.stop().await).await;
+    let pod = node.phase("p", "Failed").await;
+    assert_eq!(pod["status"]["containerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
+}

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ExecAction;
-use sampan_cri::{ContainerId, RuntimeError};
+use sampan_cri::RuntimeError;
 use sampan_util::error::chain;
 
-use super::ProbeResult;
+use super::{ProbeResult, Target};
 use crate::context::Context;
 
 /// How much of a command's output a message contains, in bytes.
@@ -14,13 +14,19 @@ const MAX_OUTPUT_BYTES: usize = 10 << 10;
 
 pub(super) async fn run(
     context: &Context,
-    id: &ContainerId,
+    target: Target<'_>,
     action: &ExecAction,
     limit: Duration,
 ) -> ProbeResult {
-    let command = action.command.clone().unwrap_or_default();
+    // As in Kubernetes, only the values that the pod states itself are known here.
+    let lookup = |name: &str| {
+        let variable = target.container.env.iter().flatten().rfind(|variable| variable.name == name)?;
+        Some(variable.value.clone().unwrap_or_default())
+    };
+    let command: Vec<String> =
+        action.command.iter().flatten().map(|word| crate::env::expand(word, lookup)).collect();
     let shown = command.join(" ");
-    match context.config.runtime.exec_sync(id, command, limit).await {
+    match context.config.runtime.exec_sync(target.id, command, limit).await {
         Ok(ended) if ended.code == 0 => ProbeResult::Success,
         Ok(ended) => {
             let output = ended.output.get(..MAX_OUTPUT_BYTES).unwrap_or(&ended.output);

@@ -70,7 +70,7 @@ async fn run_handler(context: &Context, target: Target<'_>, probe: &Probe) -> Pr
     let seconds = probe.timeout_seconds.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(1);
     let limit = Duration::from_secs(seconds.max(1));
     if let Some(action) = &probe.exec {
-        return exec::run(context, target.id, action, limit).await;
+        return exec::run(context, target, action, limit).await;
     }
     let Some(address) = target.address else {
         return ProbeResult::Unknown("the pod has no IP address".to_owned());
