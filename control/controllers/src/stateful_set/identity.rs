@@ -73,6 +73,7 @@ pub(super) fn pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &str,
     Pod {
         metadata: ObjectMeta {
             name: Some(name),
+            generate_name: set.metadata.name.as_ref().map(|set| format!("{set}-")),
             namespace: set.metadata.namespace.clone(),
             labels: Some(all),
             annotations: meta.annotations,

@@ -129,6 +129,10 @@ fn states(
                 if let Some(failure) = &history.failure {
                     return (waiting(pod, state, role, container, Some(failure), now), terminated(record));
                 }
+                // The API would take this end for final, and refuse the status of the next run.
+                if !super::restart::restarts(pod, role, container, exit.code) {
+                    return (waiting(pod, state, role, container, None, now), terminated(record));
+                }
             }
             (terminated(record), previous)
         }
