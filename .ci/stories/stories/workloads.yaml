@@ -85,6 +85,12 @@ a-sub-path-of-a-deployment-gets-a-typo:
   - patch: {ConfigMap/x: {data: {a: typo}}}
   - sleep: 8
   - see: Deployment
+    difference: Edits by `subPath`
+    sampan:
+      replicas 2, updatedReplicas 2: replicas 3, updatedReplicas 1
+      ", Available": ", unavailableReplicas 1, Available"
+      NewReplicaSetAvailable.: "ReplicaSetUpdated)\nReplicaSet v1: replicas 1"
+      marks: "Pod v1: Running, not ContainersReady (ContainersNotReady), not Ready (ContainersNotReady)\n  c: running, started\nmarks"
 
 a-replica-set-adopts-and-releases:
   - Pod: {}
@@ -151,6 +157,8 @@ a-stateful-set-is-updated-on-delete:
   - see: StatefulSet v2
   - delete: Pod/x-0
   - see: "x-0 v2: Running, Ready"
+    difference: Later mends
+    sampan: {updatedReplicas: "currentReplicas 1, updatedReplicas"}
 
 a-stateful-set-replaces-a-failed-pod:
   - StatefulSet: {pod: {containers: [{run: "log starts; idle"}]}}

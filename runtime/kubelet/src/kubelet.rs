@@ -10,9 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::Api;
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{ApiLink, Change, Informer, Pace, Recorder};
-use sampan_cri::{ContainerEvent, ContainerId, ContainerState, ContainerStatus, EventStream, SandboxStatus};
-use sampan_util::file::{AtomicFile, Durability, Mode};
-use sampan_util::kept;
+use sampan_cri::{ContainerEvent, ContainerState, ContainerStatus, EventStream, SandboxStatus};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -78,7 +76,8 @@ impl Kubelet {
         }
         let sandboxes = config.runtime.list_sandboxes().await?;
         let containers = config.runtime.list_containers(None).await?;
-        let interrupted = read_interrupted(&paths);
+        let mut interrupted = crate::interrupted::read(&paths);
+        interrupted.retain(|id| containers.iter().any(|container| container.id == *id));
         let former = reserve_former_addresses(&config, &sandboxes);
         // The manager needs the objects, and the objects notify the manager: this reference is set last.
         let closed: Arc<OnceLock<std::sync::Weak<Manager>>> = Arc::default();
@@ -319,9 +318,6 @@ impl Kubelet {
             }
         };
         self.manager.halt(config.shutdown_grace, config.shutdown_grace_critical, report).await;
-        let interrupted: Vec<ContainerId> =
-            self.manager.all().iter().flat_map(|slot| slot.interrupted()).collect();
-        write_interrupted(&context.paths, &interrupted);
     }
 }
 
@@ -421,26 +417,5 @@ async fn watch_api_link(manager: Arc<Manager>, mut link: watch::Receiver<ApiLink
             manager.notify_static_pods();
         }
         seen = now;
-    }
-}
-
-/// The containers that ended only because the node was shut down.
-fn read_interrupted(paths: &Paths) -> HashSet<ContainerId> {
-    kept::read_unsynced_json(&paths.interrupted()).ok().flatten().unwrap_or_default()
-}
-
-fn write_interrupted(paths: &Paths, ids: &[ContainerId]) {
-    let path = paths.interrupted();
-    let written = if ids.is_empty() {
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
-    } else {
-        kept::to_json(&ids)
-            .and_then(|json| AtomicFile::create(&path, Mode::DEFAULT)?.commit_with(&json, Durability::Full))
-    };
-    if let Err(error) = written {
-        tracing::warn!(path = %path.display(), %error, "failed to write the list of interrupted containers");
     }
 }

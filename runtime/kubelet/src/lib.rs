@@ -17,6 +17,7 @@ pub mod disk;
 pub mod env;
 pub mod eviction;
 pub mod image_collection;
+mod interrupted;
 mod isolated;
 mod kubelet;
 pub mod manager;

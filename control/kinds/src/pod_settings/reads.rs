@@ -173,10 +173,8 @@ fn add_files(group: Group, volume: &Value, sub_path: &str, found: &mut BTreeSet<
         if items.is_empty() {
             let key = mounted.file_name().and_then(|name| name.to_str());
             let mut read = Read::new(group, kind, reference, key);
-            if projected.len() > 1 {
-                // Another source of the volume may have the file.
-                read.required = read.required.min(Required::Object);
-            }
+            // For a key that is missing, the node mounts an empty directory.
+            read.required = read.required.min(Required::Object);
             found.insert(read);
         }
     }

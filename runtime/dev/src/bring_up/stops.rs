@@ -16,12 +16,16 @@ pub(super) fn has_ended_by_stop(pod: &Value, started: Timestamp) -> bool {
     let exits = statuses.filter_map(|status| status.pointer("/state/terminated"));
     let code = |exit: &Value| exit.get("exitCode").and_then(Value::as_i64);
     // A sidecar is also stopped when its pod has really failed.
-    let failures: Vec<_> = exits.filter(|exit| code(exit) != Some(0)).collect();
+    let failures: Vec<_> = exits.clone().filter(|exit| code(exit) != Some(0)).collect();
     // A failed probe ends a container with the same code.
     let is_earlier =
         |exit: &Value| text(exit, "/finishedAt").parse().is_ok_and(|time: Timestamp| time <= started);
-    let is_stop = !failures.is_empty()
-        && failures.iter().all(|exit| code(exit) == Some(TERMINATED) && is_earlier(exit));
+    // A pod without a failed container has failed because a program answered the stop with exit code 0.
+    let is_stop = if failures.is_empty() {
+        exits.clone().next().is_some() && exits.clone().all(is_earlier)
+    } else {
+        failures.iter().all(|exit| code(exit) == Some(TERMINATED) && is_earlier(exit))
+    };
     let has_own_cause = matches!(text(pod, "/status/reason"), "Evicted" | "DeadlineExceeded");
     text(pod, "/status/phase") == "Failed" && is_stop && !has_own_cause
 }
@@ -84,6 +88,15 @@ mod tests {
             let status = json!({"phase": "Failed", "initContainerStatuses": exit(143), "containerStatuses": exit(code)});
             assert_eq!(has_ended_by_stop(&json!({"status": status}), started()), expected, "{code}");
         }
+    }
+
+    #[test]
+    fn a_failed_pod_whose_program_has_exited_with_0_has_ended_by_a_stop() {
+        let exit = json!([{"state": {"terminated": {"exitCode": 0, "finishedAt": EARLIER}}}]);
+        assert!(has_ended_by_stop(
+            &json!({"status": {"phase": "Failed", "containerStatuses": exit}}),
+            started()
+        ));
     }
 
     #[test]

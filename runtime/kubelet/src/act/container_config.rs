@@ -294,10 +294,11 @@ async fn create_mount_points(request: Request<'_>, mounts: &[Mount]) -> Result<(
         if volume(request, &wanted.name)?.content == Content::Written {
             continue;
         }
-        let point = outer.host_path.join(rest);
+        let directory = outer.host_path.clone();
+        let path = rest.to_owned();
         let source = inner.host_path.clone();
         let created = isolated::run(Purpose::Inspect, &inner.host_path, move || {
-            crate::volumes::atomic::create_mount_point(&point, &source)
+            crate::volumes::atomic::create_mount_point(&directory, &path, &source)
         });
         created
             .await

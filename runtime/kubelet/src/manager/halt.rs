@@ -52,6 +52,15 @@ impl Manager {
             self.end_group(last, end).await;
         };
         tokio::join!(rest, stopping);
+        self.record_interrupted(&[]);
+    }
+
+    /// Writes down the containers that this shutdown and earlier ones have stopped, and those of the pods that come next.
+    fn record_interrupted(&self, next: &[Arc<Slot>]) {
+        let mut ids = self.context.interrupted.clone();
+        ids.extend(self.all().iter().flat_map(|slot| slot.interrupted()));
+        ids.extend(next.iter().flat_map(|slot| slot.running()).map(|(_, record)| record.id));
+        crate::interrupted::write(&self.context.paths, &ids);
     }
 
     /// Whether a pod would end within moments.
@@ -87,6 +96,11 @@ impl Manager {
     }
 
     async fn end_group(self: &Arc<Self>, group: Vec<Arc<Slot>>, deadline: Timestamp) {
+        if group.is_empty() {
+            return;
+        }
+        // The power may fail after a container has exited with 0, and before the shutdown is over.
+        self.record_interrupted(&group);
         for slot in &group {
             self.handle_event(slot, Event::Halt { deadline });
         }

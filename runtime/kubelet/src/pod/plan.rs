@@ -208,7 +208,15 @@ fn is_completed(pod: &Pod, state: &PodState) -> bool {
                         && no_op(state, &container.name)
                 })
         });
-    init_failed || {
+    // A new sandbox needs the init containers again, since their output may be gone. Without restarts, the pod ends.
+    let init_lost = restart::pod_policy(pod) == restart::Policy::Never
+        && !state.initialized
+        && spec::init_containers(pod).any(|(role, init)| {
+            role == Role::Init
+                && state.newest(&init.name).is_some_and(Record::has_succeeded)
+                && state.current(&init.name).is_none()
+        });
+    init_failed || init_lost || {
         let mut any = false;
         let all = spec::main_containers(pod).all(|container| {
             any = true;
@@ -394,12 +402,7 @@ fn initialize(pod: &Pod, state: &mut PodState, now: Timestamp, plan: &mut Plan) 
             }
             continue;
         }
-        // An init container runs again in a new sandbox, unless it may never be restarted.
-        let record = match restart::container_policy(pod, role, container) {
-            restart::Policy::Never => state.newest(name),
-            _ => state.current(name),
-        };
-        if !record.is_some_and(Record::has_succeeded) {
+        if !state.current(name).is_some_and(Record::has_succeeded) {
             start_if_idle(pod, state, container, now, plan);
             return false;
         }

@@ -757,7 +757,7 @@ fn a_container_without_restarts_is_not_started_again_when_its_record_is_lost() {
 
 #[test]
 fn a_completed_init_container_runs_again_with_the_node_unless_it_may_never_restart() {
-    for (policy, expected) in [("Never", "start a #0"), ("OnFailure", "start i #1")] {
+    for (policy, expected) in [("Never", "Failed"), ("OnFailure", "Pending")] {
         let mut driven = Driven::new(json!({
             "restartPolicy": policy,
             "initContainers": [{ "name": "i", "image": "x" }],
@@ -768,7 +768,8 @@ fn a_completed_init_container_runs_again_with_the_node_unless_it_may_never_resta
         driven.exited("i", 0);
         driven.restart_node(|_| true);
         driven.event(Event::VolumesMounted { resync_at: None });
-        assert_eq!(driven.sandbox("s1", 1), [expected]);
+        assert_eq!(driven.sandbox("s1", 1) == ["start i #1"], policy == "OnFailure");
+        assert_eq!(driven.phase(), expected);
     }
 }
 

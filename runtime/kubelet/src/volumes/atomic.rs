@@ -31,11 +31,18 @@ pub fn write(volume: &Path, payload: &Payload) -> io::Result<bool> {
 }
 
 /// Creates an empty file or directory in a volume, on which `source` can be mounted. Updates leave it there.
-pub fn create_mount_point(point: &Path, source: &Path) -> io::Result<()> {
+pub fn create_mount_point(volume: &Path, path: &Path, source: &Path) -> io::Result<()> {
+    let point = &volume.join(path);
+    let is_file = source.metadata().is_ok_and(|found| !found.is_dir());
+    if is_file && path.ancestors().skip(1).any(|parent| volume.join(parent).is_symlink()) {
+        return Err(io::Error::other(
+            "each update of the volume replaces its directory; use a projected volume",
+        ));
+    }
     if point.exists() {
         return Ok(());
     }
-    if source.metadata().is_ok_and(|found| !found.is_dir()) {
+    if is_file {
         fs::create_dir_all(sampan_util::file::parent(point))?;
         return fs::File::create(point).map(drop);
     }
@@ -215,9 +222,10 @@ mod tests {
     fn an_interrupted_update_is_completed_and_mount_points_stay() {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path();
-        write(volume, &payload(&[("old", "1", 0o644)])).unwrap();
-        create_mount_point(&volume.join("directory"), volume).unwrap();
-        create_mount_point(&volume.join("file"), &volume.join("old")).unwrap();
+        write(volume, &payload(&[("old/a", "1", 0o644)])).unwrap();
+        create_mount_point(volume, "directory".as_ref(), volume).unwrap();
+        create_mount_point(volume, "file".as_ref(), &volume.join("old/a")).unwrap();
+        assert!(create_mount_point(volume, "old/b".as_ref(), &volume.join("old/a")).is_err());
         let content = payload(&[("new", "2", 0o644)]);
         replace_data(volume, &content).unwrap();
         write(volume, &content).unwrap();

@@ -8,7 +8,7 @@
 //! Nothing is stored, so a crash can leave no count wrong. The kubelet watches the volume for expansions.
 
 use std::collections::{HashMap, HashSet};
-use std::fs::{self, Metadata};
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -172,12 +172,10 @@ impl Change<'_> {
 
     fn measure(&mut self) {
         let begun = Instant::now();
-        let device = fs::metadata(&self.quota.directory).ok().map(|directory| directory.dev());
         let (listed, is_complete) = walk(&self.quota.directory);
         let mut state = self.quota.state.lock();
-        // A file on another device is a container's copy of a single file of the volume.
-        let unlisted = state.open.iter().filter(|((on, _), open)| open.is_unlinked || Some(*on) != device);
-        let used = unlisted.fold(listed, |sum, (_, open)| sum.saturating_add(open.content));
+        let unlisted = state.open.values().filter(|open| open.is_unlinked);
+        let used = unlisted.fold(listed, |sum, open| sum.saturating_add(open.content));
         // An incomplete walk has missed files, so it must not lower the usage.
         state.used = if is_complete { used } else { used.max(state.used) };
         *self.measured = Some((Instant::now(), begun.elapsed()));
