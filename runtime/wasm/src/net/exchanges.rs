@@ -28,8 +28,10 @@ pub(crate) struct Exchange(Arc<Mutex<Phase>>);
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// The guest has received data and has not written since, or it cannot write yet.
+    /// The guest has received data and has not written since.
     ResponseDue,
+    /// The guest has written, and the client has not taken all of it yet.
+    Blocked,
     /// The guest has accepted the connection or has written, and may write more.
     Responding,
     /// The guest has waited for the client since then.
@@ -138,8 +140,11 @@ impl OutputStream for WatchedStream<DynOutputStream> {
 
     fn check_write(&mut self) -> StreamResult<usize> {
         let room = self.inner.check_write()?;
-        if room == 0 {
-            self.exchange.set(Phase::ResponseDue);
+        let mut phase = self.exchange.0.lock();
+        match *phase {
+            Phase::Responding | Phase::Waiting(_) if room == 0 => *phase = Phase::Blocked,
+            Phase::Blocked if room > 0 => *phase = Phase::Responding,
+            _ => {}
         }
         Ok(room)
     }
@@ -163,6 +168,8 @@ mod tests {
             ("read wait", false),
             ("read write", false),
             ("read write wait", true),
+            ("read write block wait", false),
+            ("read write block check wait", true),
             ("read write wait write", false),
         ] {
             let start = Instant::now();
@@ -176,6 +183,8 @@ mod tests {
                 match step {
                     "read" => drop(input.read(1).unwrap()),
                     "write" => output.write("response".into()).unwrap(),
+                    "block" => exchange.set(Phase::Blocked),
+                    "check" => assert!(output.check_write().unwrap() > 0),
                     _ => input.ready().await,
                 }
             }
