@@ -26,7 +26,7 @@ fn a_sub_path_reads_only_the_keys_below_it() {
         (&plain, "subPath", "a", Some("a")),
         (&plain, "subPath", "./c", Some("c")),
         (&plain, "subPath", ".", Some("abc")),
-        (&plain, "subPath", "removed", None),
+        (&plain, "subPath", "removed", Some("")),
         (&plain, "subPathExpr", "$(POD)", Some("abc")),
         (&renamed, "subPath", "d/y", Some("b")),
         (&renamed, "subPath", "d", Some("ab")),

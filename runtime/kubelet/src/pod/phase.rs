@@ -2,13 +2,14 @@
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 
+use super::plan::wants_restart;
 use super::restart::{Policy, container_policy};
 use super::spec::{self, Role};
 use super::state::PodState;
 
 /// The phase.
 pub fn phase(pod: &Pod, state: &PodState) -> &'static str {
-    if has_ended(pod, state) {
+    if has_ended(pod, state) || has_run_out(pod, state) {
         let all_succeeded = spec::main_containers(pod).all(|container| has_succeeded(pod, state, container));
         return if all_succeeded && state.verdict.is_none() { "Succeeded" } else { "Failed" };
     }
@@ -23,6 +24,17 @@ pub fn phase(pod: &Pod, state: &PodState) -> &'static str {
 /// Whether no container of the pod runs, or will run again.
 pub(super) fn has_ended(pod: &Pod, state: &PodState) -> bool {
     (state.is_ending() || spec::is_deleted(pod)) && state.is_idle()
+}
+
+/// Whether all containers have ended, and no main one is due again. A start may still wait for its image, if a late runtime
+/// has reported the end meanwhile; that start is given up.
+fn has_run_out(pod: &Pod, state: &PodState) -> bool {
+    let mut newest = state.containers.values().filter_map(|history| history.newest());
+    let is_over = |container: &Container| {
+        let record = state.newest(&container.name);
+        record.is_some_and(|record| !wants_restart(pod, Role::Main, container, record))
+    };
+    newest.all(|record| record.exit().is_some()) && spec::main_containers(pod).all(is_over)
 }
 
 fn has_succeeded(pod: &Pod, state: &PodState, container: &Container) -> bool {

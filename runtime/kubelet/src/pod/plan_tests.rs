@@ -172,8 +172,8 @@ fn a_pod_starts_with_volumes_then_sandbox_then_containers() {
     assert_eq!(pod.plan(), ["mount"]);
     assert_eq!(pod.plan(), NOTHING, "nothing is ordered twice");
     assert_eq!(pod.event(Event::VolumesMounted { resync_at: None }), ["sandbox #0"]);
-    assert_eq!(pod.sandbox("s0", 0), ["start a #0", "start b #0"]);
-    assert_eq!(pod.started("a"), NOTHING);
+    assert_eq!(pod.sandbox("s0", 0), ["start a #0"]);
+    assert_eq!(pod.started("a"), ["start b #0"]);
     assert_eq!(pod.started("b"), NOTHING);
     assert_eq!(pod.wake(), None, "a running pod needs no timer");
 }

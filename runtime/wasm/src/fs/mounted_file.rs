@@ -3,7 +3,6 @@
 //! asynchronous.
 
 use std::borrow::Cow;
-use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,28 +10,18 @@ use std::sync::Arc;
 use cap_primitives::fs::{self, FollowSymlinks, MetadataExt as _};
 use rustix::io::Errno;
 
-use super::quota::FileId;
-use super::{Handle, OpenFlags, Volume};
+use super::volume::MountedFile;
+use super::{Handle, OpenFlags};
 
 /// How many links a lookup follows, as in Linux.
 const MAX_LINKS: usize = 40;
 
-/// A file that is mounted within a preopened directory.
-pub(super) struct MountedFile {
-    /// The directory that has the mount point.
-    pub parent: FileId,
-    /// The name of the mount point.
-    pub name: OsString,
-    /// The directory that has the file itself. A guest must never get a handle of it.
-    pub source: Arc<Volume>,
-    /// The file's name there.
-    pub source_name: PathBuf,
-}
-
 impl MountedFile {
     pub(super) fn open(&self, flags: OpenFlags) -> io::Result<Handle> {
+        let directory = crate::system::open_without_links(&self.source.path)?;
+        let directory = Handle::of_mount(&self.source, directory.into());
         // A container that has the whole volume could have replaced the file by a link or a directory.
-        let file = self.source.open()?.open(&self.source_name, OpenFlags { follow: false, ..flags })?;
+        let file = directory.open(&self.source_name, OpenFlags { follow: false, ..flags })?;
         if file.kind == super::FileKind::Directory { Err(Errno::ISDIR.into()) } else { Ok(file) }
     }
 }

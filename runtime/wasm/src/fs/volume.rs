@@ -2,6 +2,7 @@
 //! which files are open in them.
 
 use std::collections::{HashMap, HashSet};
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,10 +13,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sampan_cri::VolumeLimit;
 
+use super::MaterialisedFiles;
 use super::gate::{Gate, Gates};
-use super::mounted_file::MountedFile;
-use super::quota::{Quota, identity};
-use super::{Handle, MaterialisedFiles};
+use super::quota::{FileId, Quota, identity};
 use crate::account::heap::Owner;
 use crate::account::{FileThreads, Writer};
 
@@ -50,11 +50,23 @@ pub(crate) struct Volume {
     /// The single files that are mounted in it.
     pub(super) mounted_files: Vec<MountedFile>,
     /// Its path on the node, without links.
-    path: Arc<Path>,
+    pub(super) path: Arc<Path>,
     pub(super) is_in_memory: bool,
     node: Arc<Volumes>,
     writer: Arc<dyn Writer>,
     reported_at: Mutex<Option<Instant>>,
+}
+
+/// A file that is mounted within a preopened directory.
+pub(super) struct MountedFile {
+    /// The directory that has the mount point.
+    pub parent: FileId,
+    /// The name of the mount point.
+    pub name: OsString,
+    /// The directory that has the file itself. A guest must never get a handle of it.
+    pub source: Arc<Volume>,
+    /// The file's name there.
+    pub source_name: PathBuf,
 }
 
 impl Volumes {
@@ -153,11 +165,6 @@ impl Volumes {
 }
 
 impl Volume {
-    /// Opens its directory to look up entries, unless a link has replaced a part of its path. Blocking.
-    pub(super) fn open(self: &Arc<Self>) -> io::Result<Handle> {
-        Ok(Handle::of_mount(self, crate::system::open_without_links(&self.path)?.into()))
-    }
-
     /// Whether opening its directory cannot hang.
     pub(crate) fn is_local(&self) -> bool {
         self.local_device.is_some()
