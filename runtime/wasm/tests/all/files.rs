@@ -103,8 +103,8 @@ async fn a_single_file_is_written_through_to_the_host() {
     let files = Files::new();
     fs::write(files.host("termination-log"), "").unwrap();
     let mounts = vec![files.mount("/dev/termination-log", "termination-log", false)];
-    assert_eq!(files.code(files.config(&opens(4, "termination-log", true), mounts)).await, 0);
-    assert_eq!(fs::read_to_string(files.host("termination-log")).unwrap(), "termination-log");
+    assert_eq!(files.code(files.config(&opens(3, "dev/termination-log", true), mounts)).await, 0);
+    assert_eq!(fs::read_to_string(files.host("termination-log")).unwrap(), "dev/termination-log");
 }
 
 #[tokio::test]
@@ -143,8 +143,8 @@ async fn mounts_that_cannot_be_are_refused_with_the_path() {
     let pod = files.node.pod("127.42.4.1").await;
     let cases = [
         (vec![files.mount("/x", "nowhere", false)], "nowhere"),
-        (vec![files.mount("x", "volume", false)], "\"x\""),
-        (vec![files.mount("/x", "volume", false), files.mount("/x/key", "volume/key", true)], "/x/key"),
+        (vec![files.mount("/a/../x", "volume", false)], "/a/../x"),
+        (vec![files.mount("/x", "volume", false), files.mount("/x/", "volume/key", true)], "\"/x\""),
     ];
     for (mounts, named) in cases {
         let config = files.config(&text::core("", ""), mounts);
