@@ -87,12 +87,15 @@ async fn only_the_mounted_keys_decide_about_the_template_whoever_writes_it() {
     assert_eq!(template_after(json!({"file": "1", "variable": "2"})).await, first);
     let edited = template_after(json!({"file": "typo"})).await;
     assert_ne!(edited, first);
-    assert_eq!(template_after(json!({})).await, edited, "no pod could start without the key");
+    api(&cluster, "ConfigMap").delete("web", &Default::default()).await.unwrap();
+    let orphaned = apply(&cluster, &manifest).await.unwrap();
+    assert_eq!(orphaned["spec"]["template"], edited, "no pod could start without the ConfigMap");
 
     let replacement = serde_json::from_value(manifest.clone()).unwrap();
     let replaced = api(&cluster, "Deployment").replace("web", &PostParams::default(), &replacement).await;
     assert_eq!(replaced.unwrap().data["spec"]["template"], edited);
     assert_eq!(template_after(json!({"file": "1"})).await, first);
+    assert_ne!(template_after(json!({})).await, first, "a missing key is mounted as an empty directory");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -118,8 +118,9 @@ async fn changes_reach_running_pods() {
     let content =
         |path: &str, file: &str| fs::read_to_string(mounted(&node, path).0.join(file)).unwrap_or_default();
     node.api.edit("configmaps", "ns", "cfg", |map| map["data"] = json!({ "k": "v2", "new": "n" }));
-    eventually("v2", || (content("/cfg", "k") == "v2").then_some(()), String::new).await;
-    assert_eq!(content("/cfg", "new"), "n");
+    // As in Kubernetes, the link of a new key is the last step of an update.
+    eventually("the new key", || (content("/cfg", "new") == "n").then_some(()), String::new).await;
+    assert_eq!(content("/cfg", "k"), "v2");
     node.api.edit("pods", "ns", "p", |pod| pod["metadata"]["labels"] = json!({ "a": "b" }));
     eventually("labels", || (content("/down", "l") == "a=\"b\"").then_some(()), String::new).await;
 }
