@@ -73,6 +73,24 @@ a-deployment-adopts-its-orphans:
   - Deployment: {pod: *slow}
   - see: NewReplicaSetAvailable
 
+a-sub-path-of-a-paused-and-unready-deployment-gets-a-typo:
+  - ConfigMap: {data: {a: right}}
+  - touch: well
+  - Deployment:
+      pod:
+        volumes: {v: {configMap: {name: x}}}
+        containers: [{run: "grep right /w/a && idle", mounts: {/w/a: v/a}, readinessProbe: {run: test -e /s/well}}]
+  - see: NewReplicaSetAvailable
+  - patch: {Deployment/x: {spec: {paused: true}}}
+  - remove: well
+  - wait: not Ready
+  - patch: {ConfigMap/x: {data: {a: typo}}}
+  - sleep: 15
+  - touch: well
+  - see: readyReplicas 1
+    difference: Edits by `subPath`
+    sampan: {", updatedReplicas 1": ""}
+
 a-sub-path-of-a-deployment-gets-a-typo:
   - ConfigMap: {data: {a: right}}
   - Deployment:

@@ -12,6 +12,7 @@ use sampan_api::status::Status;
 use sampan_kinds::pod_settings::{
     self, Group, HASH, Hashes, REFRESH, Read, Source, SourceKind, UnknownGroup,
 };
+use sampan_kinds::validation::view::text;
 use serde_json::Value;
 
 use super::Review;
@@ -19,6 +20,8 @@ use crate::objects::ObjectReader;
 
 /// The number of hexadecimal digits of a hash.
 const DIGITS: usize = 16;
+const NOTHING_UNDONE: &str = "the pods stay as they are: that revision differs only by an edit of a ConfigMap or Secret; \
+                              undo the edit, or choose an earlier revision with --to-revision";
 
 pub(super) struct SettingsHash {
     objects: ObjectReader,
@@ -44,7 +47,14 @@ impl SettingsHash {
         }
         let reads = pod_settings::template(object).map(pod_settings::reads).unwrap_or_default();
         let hashes = Box::pin(self.hashes(review.namespace, &groups, &reads)).await?;
+        let old_template = review.old.and_then(pod_settings::template);
+        let is_patch = text(review.options, "kind") == "PatchOptions";
+        let patches_template = is_patch && pod_settings::template(object) != old_template;
         pod_settings::record(object, review.old, hashes);
+        // `kubectl rollout undo` prints "rolled back" in any case.
+        if patches_template && pod_settings::template(object) == old_template {
+            review.warnings.add(NOTHING_UNDONE);
+        }
 
         // A Pod's annotation would change without a restart. A client replaces a Pod that cannot be changed.
         let hash = ObjectMeta::of(object).annotation(HASH);

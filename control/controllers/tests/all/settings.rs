@@ -99,6 +99,25 @@ async fn only_the_mounted_keys_decide_about_the_template_whoever_writes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undo_that_cannot_take_an_edit_back_says_so() {
+    let cluster = cluster().await;
+    create_sources(&cluster).await;
+    let first = apply(&cluster, &workload("Deployment")).await.unwrap();
+    edit(&cluster, "ConfigMap", json!({"file": "2"})).await;
+    let second = apply(&cluster, &workload("Deployment")).await.unwrap();
+    for (revision, is_warned) in [(first, true), (second, false)] {
+        let undo =
+            json!([{"op": "replace", "path": "/spec/template", "value": revision["spec"]["template"]}]);
+        let undo = Patch::<()>::Json(serde_json::from_value(undo).unwrap());
+        let deployments = kube::core::Request::new(api(&cluster, "Deployment").resource_url());
+        let request = deployments.patch("web", &PatchParams::default(), &undo).unwrap();
+        let response = cluster.client.send(request.map(Into::into)).await.unwrap();
+        assert!(response.status().is_success());
+        assert_eq!(format!("{:?}", response.headers()).contains("--to-revision"), is_warned);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_variable_counts_only_in_a_write_that_asks_for_it() {
     let cluster = cluster().await;
     create_sources(&cluster).await;

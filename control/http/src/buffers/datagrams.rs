@@ -71,7 +71,8 @@ pub async fn relay(port: UdpSocket, backend: SocketAddr, descriptors: Share, all
         let flow = match known {
             Some(flow) => flow,
             None => {
-                let leases = lease().filter(|_| flows.lock().len() < MAX_CLIENTS);
+                let has_room = flows.lock().len() < MAX_CLIENTS;
+                let leases = if has_room { lease() } else { None };
                 let Some(leases) = leases.or_else(|| replace_idlest(&flows)) else { continue };
                 let Ok(flow) = Flow::connect(backend).await.map(Arc::new) else { continue };
                 flows.lock().insert(client, (flow.clone(), leases));

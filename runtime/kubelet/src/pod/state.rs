@@ -191,6 +191,8 @@ pub struct ContainerHistory {
     pub share: AppliedResources,
     /// When it was last noticed that `subPath` mounts of the running container have changed since it started.
     pub outdated: Option<Timestamp>,
+    /// The attempt of the last container that was ready.
+    pub last_ready_attempt: Option<u32>,
 }
 
 impl ContainerHistory {

@@ -1,7 +1,7 @@
 //! Whether the node restarts a running container after an edit of a file that it mounts by `subPath`. Pure.
 //!
 //! A workload with an update strategy gets the edit as a rollout, and a Job must not begin again. Other pods get it only
-//! by a restart. So does a container that stays not ready: the edit may be its repair, and its StatefulSet waits for it.
+//! by a restart. So does a container that has never been ready: the edit may be its repair, and its StatefulSet waits for it.
 
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ const ROLLOUT_DELAY: Duration = Duration::from_secs(10);
 pub(super) fn take_due(pod: &Pod, history: &mut ContainerHistory, now: Timestamp, plan: &mut Plan) -> bool {
     if history.op.is_some() {
         return false;
+    }
+    if history.is_ready() {
+        history.last_ready_attempt = history.newest().map(|record| record.attempt);
     }
     let Some(since) = history.outdated.take() else { return false };
     // The next container gets the new file anyway.
@@ -49,5 +52,57 @@ fn delay(pod: &Pod, history: &ContainerHistory) -> Option<Duration> {
     if !has_strategy {
         return Some(Duration::ZERO);
     }
-    (!history.is_ready()).then_some(ROLLOUT_DELAY)
+    // A failure of something that they all need makes all replicas unready at once, and their files are not its cause.
+    let has_been_ready = history.last_ready_attempt == Some(history.newest()?.attempt);
+    (!has_been_ready).then_some(ROLLOUT_DELAY)
+}
+
+#[cfg(test)]
+mod tests {
+    use sampan_cri::{ContainerId, SandboxId};
+    use serde_json::json;
+
+    use super::*;
+    use crate::pod::state::{Record, Stage};
+
+    /// The seconds from an edit to the restart of a container that had these states of readiness before it.
+    fn restart_after(version: &str, kind: &str, readiness: &[bool]) -> Option<u64> {
+        let owner = json!({"apiVersion": version, "kind": kind, "name": "o", "uid": "o", "controller": true});
+        let metadata = json!({"labels": {"pod-template-hash": "h"}, "ownerReferences": [owner]});
+        let pod: Pod = serde_json::from_value(json!({"metadata": metadata})).unwrap();
+        let start = Timestamp::UNIX_EPOCH;
+        // An earlier container was ready, which says nothing about this one's files.
+        let mut history = ContainerHistory { last_ready_attempt: Some(0), ..Default::default() };
+        history.put(Record {
+            id: ContainerId("c".into()),
+            sandbox: SandboxId("s".into()),
+            attempt: 1,
+            image: String::new(),
+            image_id: String::new(),
+            log_path: "log".into(),
+            stage: Stage::Running { started_at: start },
+            interrupted: false,
+            unhealthy: false,
+        });
+        let mut plan = Plan::default();
+        for is_ready in readiness {
+            history.declares_unready = !is_ready;
+            assert!(!take_due(&pod, &mut history, start, &mut plan));
+        }
+        history.outdated = Some(start);
+        (0..60).find(|seconds| {
+            take_due(&pod, &mut history, later(start, Duration::from_secs(*seconds)), &mut plan)
+        })
+    }
+
+    #[test]
+    fn an_edit_restarts_neither_a_job_nor_a_replica_that_has_served() {
+        assert_eq!(restart_after("v1", "ReplicationController", &[true]), Some(0));
+        assert_eq!(restart_after("batch/v1", "Job", &[false]), None);
+        for kind in ["ReplicaSet", "StatefulSet", "DaemonSet"] {
+            assert_eq!(restart_after("apps/v1", kind, &[true]), None);
+            assert_eq!(restart_after("apps/v1", kind, &[true, false]), None);
+            assert_eq!(restart_after("apps/v1", kind, &[false]), Some(10));
+        }
+    }
 }

@@ -146,39 +146,6 @@ async fn a_container_with_a_sub_path_of_a_changed_map_is_restarted() {
     assert_eq!(told, "Container a has subPath mounts whose files changed, will be restarted");
 }
 
-#[tokio::test]
-async fn an_edit_of_a_sub_path_restarts_neither_a_job_nor_a_replica_that_serves() {
-    let node = TestNode::start().await;
-    node.api.create("configmaps", "ns", json!({ "metadata": { "name": "cfg" }, "data": { "k": "v1" } }));
-    let never_ready = json!({ "tcpSocket": { "port": 80 }, "initialDelaySeconds": 3600 });
-    let cases = [
-        ("job", "batch/v1", "Job", &never_ready, 0),
-        ("replica", "apps/v1", "ReplicaSet", &Value::Null, 0),
-        ("daemon", "apps/v1", "DaemonSet", &Value::Null, 0),
-        ("unready", "apps/v1", "StatefulSet", &never_ready, 1),
-    ];
-    for (name, version, kind, probe, _) in cases {
-        let volumes = json!([{ "name": "cfg", "configMap": { "name": "cfg" } }]);
-        let mut spec = pod(volumes, json!([{ "name": "cfg", "mountPath": "/one", "subPath": "k" }]));
-        spec["nodeName"] = json!("n1");
-        spec["containers"][0]["readinessProbe"] = probe.clone();
-        let owner =
-            json!({ "apiVersion": version, "kind": kind, "name": "o", "uid": "o", "controller": true });
-        let metadata =
-            json!({ "name": name, "labels": { "pod-template-hash": "h" }, "ownerReferences": [owner] });
-        node.api.create("pods", "ns", json!({ "metadata": metadata, "spec": spec }));
-        node.phase(name, "Running").await;
-    }
-    let restarts = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"].as_i64().unwrap();
-    let edited = std::time::Instant::now();
-    node.api.edit("configmaps", "ns", "cfg", |map| map["data"]["k"] = json!("v2"));
-    node.until("unready", "a restart", |pod| restarts(pod) == 1).await;
-    assert!(edited.elapsed().as_secs() > 5, "the controller needs five seconds to change the template");
-    for (name, .., expected) in cases {
-        assert_eq!(restarts(&node.phase(name, "Running").await), expected, "{name}");
-    }
-}
-
 /// A claim `data` that is bound to the volume `v`.
 fn claim(node: &TestNode, spec: Value, made_by: &str) {
     let claim = node.api.create(
