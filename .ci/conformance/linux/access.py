@@ -66,8 +66,8 @@ RULES = {
 
 
 def exists(case):
-    who, way, destination, protocol = case
-    if protocol == "UDP" and (way.name in ("ingress", "gateway") or (way.name == "host port" and destination != "linux")):
+    who, way, _, protocol = case
+    if protocol == "UDP" and way.name in ("ingress", "gateway"):
         return False
     return (who.kind, way.name) != ("outside", "cluster IP")
 
@@ -193,11 +193,12 @@ def install_gateway_api(test):
 
 def containers(name, host_port):
     ports = [{"containerPort": 8080, "hostPort": host_port}, {"containerPort": 8443}]
+    udp = {**ports[0], "protocol": "UDP"}
     if name == "linux":
-        return [server(ports=[*ports, {**ports[0], "protocol": "UDP"}])]
+        return [server(ports=[*ports, udp])]
     if name == "command":
         web = script("echo hello >/tmp/index.html; httpd -p 8443 -h /tmp; httpd -f -p 8080 -h /tmp", image=TOOLBOX, ports=ports)
-        return [web, container(GUEST, "udp", args=["udp-echo", "0.0.0.0:8080"], imagePullPolicy="Never")]
+        return [web, container(GUEST, "udp", args=["udp-echo", "0.0.0.0:8080"], ports=[udp], imagePullPolicy="Never")]
     return [container(HANDLER, ports=ports), *([container(name="beside")] if name == "mixed" else [])]
 
 

@@ -188,6 +188,52 @@ async fn a_node_without_servers_keeps_and_even_starts_its_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_that_the_mirror_lost_in_a_power_cut_does_not_run_again() {
+    let mut server = first(&[]).await;
+    let mut agent = joining("edge", &server);
+    agent.spawn();
+    let client = server.client().await;
+    node_ready(&client, &agent, "True").await;
+    words_and_keys(&client).await;
+    create(&client, &agent, web("web")).await;
+    let url = format!("http://{}:8080/", ready(&client, &agent, "web").await.status.unwrap().pod_ip.unwrap());
+    agent.stop();
+    let mirror = agent.data_dir().join("agent/mirror");
+    let earlier_mirror = std::fs::read(&mirror).unwrap();
+
+    agent.spawn();
+    let volume = tempfile::tempdir().unwrap();
+    let runs = || std::fs::read_to_string(volume.path().join("runs")).unwrap_or_default();
+    let migration = json!({"metadata": {"name": "migration"}, "spec": {
+        "restartPolicy": "Never",
+        "volumes": [{"name": "v", "hostPath": {"path": volume.path()}}],
+        "containers": [{
+            "name": "c", "image": "sampan/toolbox", "command": ["sh", "-c", "echo run >>/v/runs; sleep 1000"],
+            "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+        }],
+    }});
+    create(&client, &agent, migration).await;
+    until("the first run", &agent, || async { (runs() == "run\n").then_some(()) }).await;
+    agent.kill();
+    // Only the node's own record may tell of the start.
+    let unreported =
+        kube::api::Patch::Merge(json!({"status": {"phase": "Pending", "containerStatuses": null}}));
+    let pods = Api::<Pod>::default_namespaced(client);
+    pods.patch_status("migration", &Default::default(), &unreported).await.unwrap();
+    server.kill();
+    std::fs::write(&mirror, earlier_mirror).unwrap();
+
+    agent.spawn();
+    until("the start without a server", &agent, || async { answers(&url).await.then_some(()) }).await;
+    server.start().await;
+    let pods = Api::<Pod>::default_namespaced(server.client().await);
+    let phase =
+        || async { pods.get("migration").await.ok()?.status?.phase.filter(|phase| phase != "Pending") };
+    assert_eq!(until("the node's report", &agent, phase).await, "Failed");
+    assert_eq!(runs(), "run\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_run_and_boot_while_their_servers_have_no_quorum() {
     let mut servers = three().await;
     let client = servers[0].client().await;

@@ -29,7 +29,10 @@ pub async fn run_pre_stop_hook(
 ) {
     let Some((_, container)) = spec::container(pod, name) else { return };
     let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
-    let Some(hook) = hook.filter(|_| !grace.is_zero()) else { return };
+    let Some(hook) = hook else { return };
+    if grace.is_zero() {
+        return;
+    }
     let target = Target { pod, container, id, address };
     if let Err(error) = hook::run(context, target, hook, grace).await {
         let message = format!("PreStopHook failed: {}", chain(&error));

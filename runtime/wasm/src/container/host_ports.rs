@@ -98,7 +98,10 @@ fn addresses(at: &[IpAddr], ports: impl IntoIterator<Item = u16>) -> Vec<SocketA
 
 /// The forwarded addresses of a command's host ports.
 pub(crate) fn of_command(ports: &[ContainerPort], net: &PodNet, node: &[IpAddr]) -> Vec<Forward> {
-    let Some(pod) = net.address().filter(|_| !net.is_host_network()) else { return vec![] };
+    if net.is_host_network() {
+        return vec![];
+    }
+    let Some(pod) = net.address() else { return vec![] };
     let mut forwards = Vec::new();
     for port in ports {
         let Some(transport) = transport(port) else { continue };

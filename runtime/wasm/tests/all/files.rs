@@ -108,6 +108,22 @@ async fn a_single_file_is_written_through_to_the_host() {
 }
 
 #[tokio::test]
+async fn a_single_file_has_the_size_of_its_source() {
+    // The size is at offset 32 of a `filestat`.
+    let exits_with_size = r#"(module
+      (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
+      (import "wasi_snapshot_preview1" "path_filestat_get" (func $stat (param i32 i32 i32 i32 i32) (result i32)))
+      (memory (export "memory") 1)
+      (data (i32.const 1024) "etc/key")
+      (func (export "_start")
+        (drop (call $stat (i32.const 3) (i32.const 1) (i32.const 1024) (i32.const 7) (i32.const 0)))
+        (call $exit (i32.load (i32.const 32)))))"#;
+    let files = Files::new();
+    let mounts = vec![files.mount("/etc/key", "volume/key", true)];
+    assert_eq!(files.code(files.config(exits_with_size, mounts)).await, 5);
+}
+
+#[tokio::test]
 async fn a_container_that_ended_leaves_volumes_and_nothing_else() {
     let files = Files::new();
     let pod = files.node.pod("127.42.4.1").await;
