@@ -22,6 +22,7 @@ mod http;
 mod images;
 mod interfaces;
 mod limits;
+mod linker;
 mod logs;
 mod messages;
 mod mqtt_tls;
