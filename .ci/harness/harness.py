@@ -280,6 +280,9 @@ class Cluster:
         directory = self.work / name
         if not directory.exists():
             directory.mkdir()
+            # A debug build takes longer to compile the built-in images than many scenarios take.
+            if prepared := os.environ.get("SAMPAN_TEST_CODE"):
+                shutil.copytree(Path(prepared) / "images/compiled", directory / "images/compiled")
         return directory
 
     def start_node(self, name: str, role: str, *options: Word, program: Sequence[Word] = ()) -> subprocess.Popen[bytes]:

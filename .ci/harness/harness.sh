@@ -157,6 +157,8 @@ print(*(server.getsockname()[1] for server in servers))' "$1"
 data_dir() {
   if [ ! -d "$work/$1" ]; then
     mkdir "$work/$1"
+    # A debug build takes longer to compile the built-in images than many scenarios take.
+    [ -z "${SAMPAN_TEST_CODE:-}" ] || (cd "$SAMPAN_TEST_CODE" && cp -a --parents images/compiled "$work/$1")
   fi
   echo "$work/$1"
 }

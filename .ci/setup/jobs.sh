@@ -9,12 +9,19 @@ job_logs=$(mktemp -d)
 declare -A job_titles=()
 job_times=()
 failed_jobs=()
+# Each job gets a control group below this one, where the machine has version 1 of them. Guests and their compilers run at a low
+# priority, which then counts only within their own job.
+job_groups=/sys/fs/cgroup/cpu$(sed -nE 's/^[0-9]+:cpu(,cpuacct)?://p' /proc/self/cgroup)/sampan-ci-$$
+[ -w "${job_groups%/*}/cpu.shares" ] && mkdir "$job_groups" || job_groups=
+# Together they keep their weight against what runs outside, such as the Linux pods of tests.
+[ -z "$job_groups" ] || echo 4096 >"$job_groups/cpu.shares"
 
 end_jobs() {
   local id
   for id in "${!job_titles[@]}"; do kill -- "-$id" 2>/dev/null || true; done
   wait 2>/dev/null
   rm -rf "$job_logs"
+  [ -z "$job_groups" ] || find "$job_groups" -type d -delete || true
   restore_owner
 }
 trap end_jobs EXIT
@@ -27,10 +34,22 @@ job() {
     # The owner of the checkout is restored when all jobs have ended: one of them builds there as another user.
     unset SAMPAN_CI_OWNER
     log=$job_logs/$BASHPID
+    if [ -n "$job_groups" ]; then
+      # shellcheck disable=SC2030 # Only the job itself reads it.
+      job_group=$job_groups/$BASHPID
+      mkdir "$job_group"
+      echo "$BASHPID" >"$job_group/cgroup.procs"
+    fi
     TIMEFORMAT='%0R %0U %0S'
     { time "${@:2}" >"$log" 2>&1; } 2>"$log.time"
   ) </dev/null &
   job_titles[$!]=$1
+}
+
+# job_weight SHARES: sets the calling job's share of busy cores. The others have 1024.
+job_weight() {
+  # shellcheck disable=SC2031
+  [ -z "${job_group:-}" ] || echo "$1" >"$job_group/cpu.shares"
 }
 
 # await_jobs COUNT: waits until at most that many jobs run.
@@ -48,6 +67,7 @@ await_jobs() {
     unset "job_titles[$id]"
     say "$title"
     cat "$job_logs/$id"
+    sed -nE "s/^test ([^ ]+) .* <([0-9]+)\.[0-9]+s>$/\2 \1 $title/p" "$job_logs/$id" >>"$job_logs/test-times"
     if [ "$status" != 0 ]; then
       echo "FAILED: $title (exit code $status)"
       failed_jobs+=("$title")
@@ -65,6 +85,7 @@ await_jobs() {
 # end of the output has room for those of several jobs.
 failures() {
   local pattern
+  grep -aE '^test .* FAILED' "$1" || true
   for pattern in 'panicked at' '^FAILED' '^error'; do
     if grep -aq "$pattern" "$1"; then
       grep -a -A 11 "$pattern" "$1" | tail -n 12 | cut -c 1-300
@@ -95,8 +116,10 @@ await_job() {
 # finish_jobs: waits for all jobs, lists their times, and ends the script if one has failed.
 finish_jobs() {
   await_jobs 0
-  say "seconds on the clock and of CPU time; $SECONDS s in all"
-  printf '%s\n' "${job_times[@]}"
+  say "the ten slowest tests, in seconds"
+  sort -rn "$job_logs/test-times" | awk 'NR <= 10 { printf "%6d  %s (%s)\n", $1, $2, $3 }'
+  say "the steps, slowest first, in seconds on the clock and of CPU time; $SECONDS s in all"
+  printf '%s\n' "${job_times[@]}" | sort -rn
   if [ "${#failed_jobs[@]}" != 0 ]; then
     # Whoever sees only the end of the output then knows the causes too.
     cat "$job_logs/failures"

@@ -245,12 +245,14 @@ impl Cluster {
 
 /// Waits until something is so.
 pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let begun = tokio::time::Instant::now();
     let seen = async {
         loop {
             if let Some(seen) = look().await {
                 return seen;
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            // In paused time, a long wait costs only its number of looks.
+            tokio::time::sleep(Duration::from_millis(10).max(begun.elapsed() / 50)).await;
         }
     };
     tokio::time::timeout(TEST_TIMEOUT, seen).await.unwrap_or_else(|_| panic!("never: {what}"))

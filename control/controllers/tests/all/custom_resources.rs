@@ -29,7 +29,7 @@ async fn widget(cluster: &Cluster, namespace: &str, name: &str) -> Result<Dynami
     api.create(&PostParams::default(), &DynamicObject::new(name, &widgets())).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn dependents_of_a_custom_resource_go_after_it() {
     let cluster = cluster().await;
     define(&cluster).await;

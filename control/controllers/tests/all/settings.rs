@@ -51,7 +51,7 @@ fn hash(workload: &Value) -> Option<String> {
     workload["spec"]["template"]["metadata"]["annotations"][HASH].as_str().map(str::to_owned)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edit_changes_the_template_and_sources_that_come_late_do_not() {
     let cluster = cluster().await;
     for kind in KINDS {

@@ -324,13 +324,22 @@ fn simulate(episodes: &[Episode], machines: usize, faults: Option<SmallRng>) -> 
 
 #[test]
 fn what_a_sites_clients_see_does_not_depend_on_its_link() {
+    compare_linked_and_cut(1);
+}
+
+#[test]
+fn what_a_sites_clients_see_does_not_depend_on_its_link_with_two_machines() {
+    compare_linked_and_cut(2);
+}
+
+/// Plays the even seeds on one machine, or the odd ones on two.
+fn compare_linked_and_cut(machines: usize) {
     let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     let seeds = match number("SIM_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("SIM_SEEDS").unwrap_or(SEEDS),
     };
-    for seed in seeds {
-        let machines = if seed % 2 == 0 { 1 } else { 2 };
+    for seed in seeds.filter(|seed| seed % 2 + 1 == machines as u64) {
         let episodes = story(seed, machines);
         println!("SIM_SEED={seed}: {episodes:?}");
         let linked = simulate(&episodes, machines, None);

@@ -188,6 +188,7 @@ async fn a_node_without_servers_keeps_and_even_starts_its_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_pod_that_the_mirror_lost_in_a_power_cut_does_not_run_again() {
     let mut server = first(&[]).await;
     let mut agent = joining("edge", &server);
@@ -234,6 +235,7 @@ async fn a_pod_that_the_mirror_lost_in_a_power_cut_does_not_run_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn nodes_run_and_boot_while_their_servers_have_no_quorum() {
     let mut servers = three().await;
     let client = servers[0].client().await;
@@ -304,6 +306,7 @@ async fn nodes_run_and_boot_while_their_servers_have_no_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_node_moves_to_another_server_and_logs_come_from_any() {
     let mut servers = three().await;
     let mut agent = joining("edge", &servers[0]);

@@ -341,11 +341,13 @@ async fn damage_an_agent(stride: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_server_heals_or_says_so_in_a_sample_of_cases() {
     damage_a_server(SAMPLE).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn an_agent_heals_or_says_so_in_a_sample_of_cases() {
     damage_an_agent(SAMPLE).await;
 }

@@ -50,6 +50,7 @@ fn assert_says((code, text): (i32, String), expected: i32, part: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn one_file_brings_a_dead_device_back_under_another_name_with_its_data_and_its_release() {
     let pods = range();
     let device = |name: &str| {

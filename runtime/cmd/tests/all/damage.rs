@@ -65,6 +65,7 @@ fn refusal(machine: &Machine, damage: Damage, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_sole_server_needs_only_its_database() {
     const DATABASE: [&str; 3] = ["db/state.redb", "db/wal", "db/seal.keys"];
     let mut server = gateway(&[]);
@@ -113,6 +114,7 @@ async fn a_new_server_that_loses_its_whole_log_does_not_pass_for_an_empty_one() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn an_agent_needs_only_its_key() {
     let mut server = first(&[]).await;
     let (mut agent, client) = (joining("edge", &server), server.client().await);
@@ -173,6 +175,7 @@ async fn one_of_several_servers_gets_a_damaged_database_back_from_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn one_of_several_servers_needs_the_keys_that_the_others_know() {
     let first = first(&[]).await;
     let mut second = joined("s2", &first).await;

@@ -27,6 +27,13 @@ impl User {
         self.0.path().join(name)
     }
 
+    /// Spares the cluster `a` the compilation of the built-in images.
+    fn with_code() -> Self {
+        let user = Self::new();
+        crate::shared_code::copy_to(&user.path(".local/share/sampan-clusters/a/data"));
+        user
+    }
+
     fn sampan(&self, command: &str) -> Command {
         let mut sampan = program_as(Privileges::Ordinary, binary());
         sampan.current_dir(self.0.path()).env("HOME", self.0.path()).env("TMPDIR", self.path("tmp"));
@@ -184,7 +191,7 @@ fn a_password_that_a_chart_generates_stays_the_same() {
 
 #[test]
 fn a_pod_reaches_the_machines_loopback_by_its_name_and_not_as_localhost() {
-    let user = User::new();
+    let user = User::with_code();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || {
@@ -356,17 +363,21 @@ fn a_container_that_crashes_at_once_is_no_success() {
 }
 
 #[test]
-fn a_container_that_opens_its_port_and_then_crashes_is_no_success() {
-    let user = User::new();
-    let container = "{name: c, image: sampan/toolbox, ports: [{containerPort: 8080}], \
-        command: [sh, -c, 'nc -lk -p 8080 & sleep 0.6; exit 1']}";
-    let pod = format!(
-        "apiVersion: v1\nkind: Pod\nmetadata: {{name: p}}\nspec: {{restartPolicy: Never, containers: [{container}]}}\n"
-    );
-    fs::write(user.path("app.yaml"), pod).unwrap();
-    let output = user.run("dev", &["app.yaml", "--", "sh", "-c", "echo ran"]);
-    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("container c exited with code 1"), "{output:?}");
+fn a_container_that_has_opened_its_port_still_gets_time_to_crash() {
+    let user = User::with_code();
+    let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {
+        "volumes": [{"name": "v", "hostPath": {"path": user.path("")}}],
+        "containers": [{
+            "name": "c", "image": "sampan/toolbox", "ports": [{"containerPort": 8080}],
+            "command": ["sh", "-c", "touch /v/opened; nc -lk -p 8080"],
+            "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1},
+            "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+        }],
+    }});
+    fs::write(user.path("app.yaml"), pod.to_string()).unwrap();
+    user.ok("dev", &["--name", "a", "--detach", "app.yaml"]);
+    let opened = fs::metadata(user.path("opened")).unwrap().modified().unwrap();
+    assert!(opened.elapsed().unwrap() >= sampan_readiness::SETTLE);
 }
 
 #[test]
@@ -384,7 +395,7 @@ fn detach_fails_for_a_pod_that_is_not_ready_in_time_and_leaves_the_cluster_runni
 
 #[test]
 fn what_cannot_work_is_named_and_gets_no_address_or_command() {
-    let user = User::new();
+    let user = User::with_code();
     let service = |name: &str, app: &str, target: u16| {
         format!(
             "---\napiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\n\

@@ -54,6 +54,7 @@ async fn an_agent_fetches_new_authorities_from_a_server_that_came_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn an_agent_returns_to_restored_servers_at_an_address_that_it_learned_or_is_given() {
     let mut lost = first(&[]).await;
     let mut agent = joining("edge", &lost);

@@ -24,7 +24,9 @@ async fn lock_free_ranges() -> UnixDatagram {
 }
 
 fn new_cluster() -> Cluster {
-    Cluster::new(Privileges::Ordinary, &[])
+    let cluster = Cluster::new(Privileges::Ordinary, &[]);
+    crate::shared_code::copy_to(&cluster.data_dir());
+    cluster
 }
 
 /// Starts a cluster with a pod that responds with `greeting`, and the service `web` for it.

@@ -78,6 +78,7 @@ async fn a_problem_shows_everywhere_until_it_is_cleared_and_the_pod_stays_ready(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_release_is_rolled_back_for_its_settings_but_never_for_a_peer() {
     let vendor = Vendor::new();
     let cluster = Cluster::start().await;

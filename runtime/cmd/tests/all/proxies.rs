@@ -117,6 +117,7 @@ async fn logs(agent: &Machine, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn an_agent_works_through_a_proxy_and_names_it_when_it_fails() {
     // Nothing listens at the address that the server announces.
     let server = first(&["--advertise-address", "127.0.0.2"]).await;

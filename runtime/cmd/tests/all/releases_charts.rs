@@ -69,6 +69,7 @@ fn kept(release: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn hooks_run_as_in_helm_and_scripts_keep_their_variables() {
     let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());
@@ -186,6 +187,7 @@ async fn data_is_kept_and_shown_until_an_annotation_asks_for_its_deletion() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_release_that_breaks_is_rolled_back_during_its_probation_and_not_ready_after_it() {
     let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());

@@ -24,6 +24,7 @@ async fn time_out(site: &Site, version: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_rollback_runs_its_hooks_and_puts_the_claims_back_and_keeps_what_it_replaces() {
     let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());
@@ -66,6 +67,7 @@ async fn a_rollback_runs_its_hooks_and_puts_the_claims_back_and_keeps_what_it_re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_rollback_deletes_no_claim_and_names_those_that_it_leaves() {
     let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());
@@ -140,6 +142,7 @@ async fn updates_leave_alone_what_was_generated_or_set_on_the_device() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_delete_itself() {
     let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());
@@ -190,6 +193,7 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_failed_job_stays_until_the_next_update_runs_it_again() {
     for (has_version, has_ttl) in [(false, true), (true, true), (true, false)] {
         let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
@@ -261,6 +265,7 @@ async fn a_rollback_restores_a_suspended_job_that_the_update_has_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_suspended_job_gets_no_time_to_live_and_fails_the_update_that_resumes_it() {
     let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());

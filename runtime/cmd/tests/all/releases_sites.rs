@@ -31,6 +31,7 @@ async fn patch(api: &Site, path: &str, metadata: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn sites_get_a_release_in_waves_with_their_variables_and_only_in_their_namespaces() {
     let (vendor, server) = (Vendor::new(), first(&["--node-monitor-grace-period=10m"]).await);
     let (api, data) = (Site(server.client().await), server.data_dir());

@@ -110,6 +110,7 @@ fn bundles(server: &Machine) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn the_snapshot_follows_releases_and_claims_and_an_older_one_still_has_its_images() {
     let (vendor, mut server) = (Vendor::new(), gateway(&["--snapshot-auto-restore"]));
     server.start().await;

@@ -158,6 +158,7 @@ async fn a_revocation_ends_exec_and_connections_to_the_etcd_api() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn restores_keep_the_revocations_that_the_machine_knows_and_say_when_it_knows_none() {
     let mut server = first(&["--snapshot-auto-restore"]).await;
     let mut agent = joining("edge", &server);

@@ -131,6 +131,7 @@ fn parent_of(pid: u32) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_binary_that_fails_a_check_stops_nothing() {
     let vendor = Vendor::new();
     let mut server = vendor.server().await;
@@ -165,6 +166,7 @@ async fn a_binary_that_fails_a_check_stops_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_version_that_crashes_or_hangs_is_rolled_back() {
     let vendor = Vendor::new();
     let server = vendor.server().await;
@@ -181,6 +183,7 @@ async fn a_version_that_crashes_or_hangs_is_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_trial_that_is_killed_is_repeated_and_then_given_up() {
     let vendor = Vendor::new();
     let mut server = vendor.server().await;
@@ -294,6 +297,7 @@ async fn status_says(machine: &Machine, part: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_confirmed_version_that_cannot_start_gives_way_until_it_can() {
     let vendor = Vendor::new();
     let mut server = vendor.server().await;

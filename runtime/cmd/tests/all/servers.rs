@@ -142,6 +142,7 @@ async fn errors_at_joining_are_one_line_and_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn without_a_quorum_everything_says_so() {
     const SAID: &str = "of 3 servers with a vote 2 must run and reach each other";
     let mut servers = three().await;

@@ -16,6 +16,10 @@ const CACHE: &str = "images/compiled";
 
 /// A data directory with the code. It outlives the run: sampan itself decides whether that code is still valid.
 static PREPARED: LazyLock<PathBuf> = LazyLock::new(|| {
+    // A cache belongs to one user, and `.ci/run` runs tests as two at the same time.
+    if let Some(prepared) = std::env::var_os("SAMPAN_TEST_CODE") {
+        return prepared.into();
+    }
     let data_dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("shared-code");
     // Only one process compiles. A later one finds the code, and so replaces no file that the first is copying.
     let lock = fs::File::create(data_dir.with_extension("lock")).unwrap();
@@ -46,4 +50,11 @@ fn copy_directory(from: &Path, to: &Path) {
             fs::copy(entry.path(), copy).unwrap();
         }
     }
+}
+
+#[test]
+fn the_built_in_images_compile() {
+    let engines = fs::read_dir(PREPARED.join(CACHE).join("code")).unwrap();
+    let compiled = engines.flat_map(|engine| fs::read_dir(engine.unwrap().path()).unwrap()).count();
+    assert!(compiled >= Library::built_in().count(), "{compiled}");
 }

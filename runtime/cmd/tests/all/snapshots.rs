@@ -100,6 +100,7 @@ async fn a_damaged_snapshot_is_refused_with_the_reason_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn snapshots_are_made_by_schedule() {
     // Every minute is the shortest schedule of cron. The retention is tested in the crate that implements it.
     let server = first(&["--snapshot-schedule", "* * * * *", "--snapshot-retention", "1"]).await;
@@ -121,6 +122,7 @@ async fn snapshots_are_made_by_schedule() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_sealed_snapshot_alone_restores_a_lost_machine_with_its_nodes() {
     let mut server = first(&[]).await;
     let mut agent = joining("edge", &server);

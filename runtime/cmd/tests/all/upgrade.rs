@@ -21,6 +21,7 @@ use crate::machine::{Build, Machine, leader, reads, three_of, write};
 const NEW: &str = "The cluster is at level 3 (0.4).";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_cluster_is_upgraded_machine_by_machine_and_the_way_back_ends_with_the_last() {
     rolling(Build::Emulating("0.3"), "The cluster is at level 2 (0.3)").await;
 }

@@ -186,9 +186,13 @@ async fn sandboxes_that_the_kubelet_has_not_seen_are_stopped_when_the_runtime_re
         let settled = async {
             while running().await != expected {
                 tokio::time::sleep(Duration::from_millis(100)).await;
+                // The clock cannot stay paused, because it would then skip to the timeout of each request on the socket.
+                tokio::time::pause();
+                tokio::time::advance(Duration::from_secs(1)).await;
+                tokio::time::resume();
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), settled).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(600), settled).await.unwrap();
     }
 }
 
