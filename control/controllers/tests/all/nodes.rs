@@ -74,6 +74,9 @@ async fn pods_leave_a_node_that_says_nothing() {
     pod(&cluster, "soon", 1).await;
     pod(&cluster, "later", 300).await;
     until("they run", async || {
+        for name in ["a", "b", "c"] {
+            beat(&cluster, name).await;
+        }
         (is_ready(&cluster, "soon").await? && is_ready(&cluster, "later").await?).then_some(())
     })
     .await;

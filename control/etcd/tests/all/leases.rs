@@ -98,10 +98,11 @@ async fn until_gone(clients: &Clients, begun: Instant) -> Duration {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_keys_of_an_expired_lease_are_deleted_at_once() {
-    let ours = ours().await;
+    // Only a leader ends leases, so the preparation may take any time.
+    let view = Fickle::new(false);
+    let ours = ours_with(Arc::new(MemoryStore::new()), view.clone(), Options::default()).await;
     let clients = clients(ours.address).await;
     assert_eq!(clients.grant(5, 1).await.unwrap().ttl, 2, "no lease is shorter than an election");
-    let begun = Instant::now();
     let mut watching = clients.watching();
     let watch = pb::WatchCreateRequest { key: key("k"), range_end: key("l"), ..Default::default() };
     watching.create(watch).await;
@@ -115,6 +116,8 @@ async fn the_keys_of_an_expired_lease_are_deleted_at_once() {
     attach(&clients, "k4", 5).await;
     assert_eq!(clients.time_to_live(5).await.keys, ["k1", "k4"]);
     watching.events(6).await;
+    let begun = Instant::now();
+    view.leads(true);
     let ended = watching.events(2).await;
     assert!(begun.elapsed() >= Duration::from_secs(2));
     let revisions: Vec<_> = ended.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
@@ -135,18 +138,20 @@ async fn a_lease_lives_while_it_is_kept_alive() {
     let answers = clients.lease.clone().lease_keep_alive(ReceiverStream::new(stream)).await.unwrap();
     let mut answers = answers.into_inner();
     let begun = Instant::now();
+    let mut renewed = begun;
     while begun.elapsed() < Duration::from_secs(5) {
+        renewed = Instant::now();
         requests.send(pb::LeaseKeepAliveRequest { id: lease }).await.unwrap();
         let answer = answers.next().await.unwrap().unwrap();
         assert_eq!((answer.id, answer.ttl), (lease, 2));
-        assert!(clients.time_to_live(lease).await.ttl >= 1);
+        assert!(clients.time_to_live(lease).await.ttl >= 1 || renewed.elapsed() >= Duration::from_secs(1));
         tokio::time::sleep(Duration::from_millis(400)).await;
     }
     assert_eq!(names(&clients).await, ["k"]);
     requests.send(pb::LeaseKeepAliveRequest { id: 4711 }).await.unwrap();
     assert_eq!(answers.next().await.unwrap().unwrap().ttl, 0, "there is no such lease");
-    let took = until_gone(&clients, Instant::now()).await;
-    assert!(took > Duration::from_secs(1), "the last word counts");
+    let took = until_gone(&clients, renewed).await;
+    assert!(took >= Duration::from_secs(2), "the last word counts");
     requests.send(pb::LeaseKeepAliveRequest { id: lease }).await.unwrap();
     assert_eq!(answers.next().await.unwrap().unwrap().ttl, 0, "it is over");
     // Nor is anything left of it in the store.

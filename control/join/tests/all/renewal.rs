@@ -14,13 +14,21 @@ use crate::harness::{Cluster, TEST_TIMEOUT, cluster, cluster_with, short};
 type Renewals = Arc<Mutex<Vec<Renewal>>>;
 
 fn renewer(joined: sampan_join::Joined, from: RenewFrom) -> (Renewer, Renewals) {
+    renewer_with_clock(joined, from, Timestamp::now)
+}
+
+fn renewer_with_clock(
+    joined: sampan_join::Joined,
+    from: RenewFrom,
+    clock: impl Fn() -> Timestamp + Send + Sync + 'static,
+) -> (Renewer, Renewals) {
     let seen = Renewals::default();
     let installed = Arc::clone(&seen);
     let made = Renewer::new(
         joined,
         from,
         Arc::new(|| vec!["10.0.0.8:6443".to_owned()]),
-        Arc::new(Timestamp::now),
+        Arc::new(clock),
         move |renewal| installed.lock().push(renewal),
     );
     (made, seen)
@@ -78,10 +86,11 @@ async fn a_node_that_slept_past_the_end_of_its_certificate_comes_back_by_its_key
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(Timestamp::now() > not_after(&found.certificates[0].pem).unwrap());
     let (mut renewer, seen) = renewer(found, servers(&cluster));
+    let woken = Timestamp::now();
     assert!(renewer.check().await.unwrap());
     assert_eq!(seen.lock().len(), 1);
     let again = joined(&machine.wanted.dir).unwrap().unwrap();
-    assert!(Timestamp::now() < not_after(&again.certificates[0].pem).unwrap());
+    assert!(woken < not_after(&again.certificates[0].pem).unwrap());
 }
 
 #[tokio::test]
@@ -114,13 +123,15 @@ async fn in_a_cluster_that_was_restored_from_before_a_certificate_is_proof_enoug
 
 #[tokio::test]
 async fn a_server_renews_from_its_own_authorities() {
-    let cluster = cluster_with(short(3), |_| {}).await;
+    let cluster = cluster_with(short(3000), |_| {}).await;
     let tls = cluster.dir.path().join("tls");
     let own = prepare_server(&tls, &cluster.pki, "s1", &[MachineRole::Server]).unwrap();
     let first = own.certificates.clone();
-    let (mut renewer, seen) = renewer(own, RenewFrom::Own(Arc::clone(&cluster.pki)));
+    let (clock, time) = tokio::sync::watch::channel(Timestamp::now());
+    let from = RenewFrom::Own(Arc::clone(&cluster.pki));
+    let (mut renewer, seen) = renewer_with_clock(own, from, move || *time.borrow());
     assert!(!renewer.check().await.unwrap());
-    tokio::time::sleep(Duration::from_millis(2500)).await;
+    clock.send_modify(|now| *now += Duration::from_secs(2500));
     assert!(renewer.check().await.unwrap());
     assert_ne!(seen.lock()[0].identities[0].1.certificate_pem, first[0].pem);
     assert!(cluster.pki.has_signed(&seen.lock()[0].identities[0].1.certificate_pem).unwrap());

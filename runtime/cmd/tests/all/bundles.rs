@@ -54,6 +54,8 @@ async fn a_signed_file_brings_an_application_and_its_next_version() {
     assert_eq!(ok(&bundle(folder, &["verify", "app.bundle", "--key", "vendor.pem.pub"])), made);
 
     let cluster = Cluster::start().await;
+    let address = format!("oci://{}/shop:v1", crate::local_registry::announced(&cluster).await.unwrap());
+    assert!(ok(&bundle(folder, &["push", "app.bundle", &address])).contains("sha256:"));
     let data = cluster.data_dir();
     let apply = |file| {
         bundle(folder, &["apply", file, "--key", "vendor.pem.pub", "--data-dir", data.to_str().unwrap()])

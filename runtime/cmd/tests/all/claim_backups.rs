@@ -144,6 +144,7 @@ async fn the_claim_of_an_agent_is_saved_at_one_moment_and_restored_alone() {
     assert!(z > 0 && (a == z || a == z + 1), "{a} and {z} lines");
     site.send("DELETE", "/apis/apps/v1/namespaces/shop/deployments/counter", &Value::Null).await.unwrap();
 
+    assert_says(run(&server, &["volume", "recreate", "shop/orders"]), 1, "there is data");
     std::fs::write(orders.join("book"), "newer").unwrap();
     let before = running_pod(&site, "orders", &Value::Null).await;
     assert_says(restore(&["shop/orders"]), 1, "--on-existing-data replace");

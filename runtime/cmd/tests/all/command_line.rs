@@ -25,6 +25,18 @@ fn unknown_flags_are_one_line() {
 }
 
 #[test]
+fn a_new_project_never_replaces_an_earlier_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let create = || sampan().args(["new", "shop"]).current_dir(directory.path()).output().unwrap();
+    assert!(create().status.success());
+    let project = directory.path().join("shop/sampan.yaml");
+    assert!(std::fs::read_to_string(&project).unwrap().contains("shop"));
+    std::fs::write(&project, "edited").unwrap();
+    refused(&create());
+    assert_eq!(std::fs::read_to_string(&project).unwrap(), "edited");
+}
+
+#[test]
 fn a_port_in_use_is_reported_and_nothing_is_created() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();

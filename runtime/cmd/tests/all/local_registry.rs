@@ -14,7 +14,7 @@ use crate::privileges::Privileges;
 use crate::request::Request;
 
 /// The registry's address, as tools find it.
-async fn announced(cluster: &Cluster) -> Option<String> {
+pub(crate) async fn announced(cluster: &Cluster) -> Option<String> {
     let maps: Api<ConfigMap> = Api::namespaced(cluster.client().await, "kube-public");
     let data = maps.get_opt("local-registry-hosting").await.unwrap()?.data.unwrap();
     let hosting: Value = serde_saphyr::from_str(&data["localRegistryHosting.v1"]).unwrap();

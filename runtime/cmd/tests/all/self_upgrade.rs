@@ -236,6 +236,7 @@ async fn the_level_is_held_so_that_a_write_of_the_trial_survives_the_way_back() 
     emulate("0.4");
     ends(&vendor.upgrade(&server, &file, &["--settle", "0"]), 0, "was confirmed");
     assert!(std::fs::read(vendor.installed()).unwrap() == std::fs::read(&file).unwrap());
+    ends(&run(&server, &["upgrade", "status"]), 0, "was confirmed");
     until("the new level", &server, || async { has_format(4).then_some(()) }).await;
     // The child does not outlive its guard.
     server.kill();

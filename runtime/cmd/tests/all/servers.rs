@@ -5,6 +5,8 @@ use crate::machine::{Machine, first, joined, leader, reads, three, wait_for_vote
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_servers_survive_the_loss_of_any_one() {
     let mut servers = three().await;
+    // It has asked for its vote by itself, and a second promotion does no harm.
+    assert!(servers[0].ok(&["member", "promote", &servers[1].name]).contains(&servers[1].name));
     write(&servers[1], "before").await;
     for server in &servers {
         assert!(reads(server, "before").await, "{} reads what another wrote at once", server.name);

@@ -24,9 +24,8 @@ static PREPARED: LazyLock<PathBuf> = LazyLock::new(|| {
     // Only one process compiles. A later one finds the code, and so replaces no file that the first is copying.
     let lock = fs::File::create(data_dir.with_extension("lock")).unwrap();
     lock.lock().unwrap();
-    let images = Library::built_in().flat_map(|image| image.info.names);
-    let mut pull = program_as(Privileges::Ordinary, binary());
-    let output = pull.args(["image", "pull"]).args(images).arg("--data-dir").arg(&data_dir).output().unwrap();
+    let mut compile = program_as(Privileges::Ordinary, binary());
+    let output = compile.args(["image", "compile", "--data-dir"]).arg(&data_dir).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     data_dir
 });
@@ -53,8 +52,15 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 #[test]
-fn the_built_in_images_compile() {
+fn the_built_in_images_compile_and_need_no_registry() {
     let engines = fs::read_dir(PREPARED.join(CACHE).join("code")).unwrap();
     let compiled = engines.flat_map(|engine| fs::read_dir(engine.unwrap().path()).unwrap()).count();
     assert!(compiled >= Library::built_in().count(), "{compiled}");
+
+    let data_dir = tempfile::tempdir().unwrap();
+    copy_to(data_dir.path());
+    let mut pull = program_as(Privileges::Ordinary, binary());
+    let output =
+        pull.args(["image", "pull", "sampan/toolbox", "--data-dir"]).arg(data_dir.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
 }

@@ -228,7 +228,7 @@ async fn an_application_runs_beside_pods_with_mistakes() {
 #[ignore = "needs root, for a cgroup"]
 fn check_and_import_succeed_with_little_memory_and_fail_with_too_little() {
     // A page file needs a disk, and the usual temporary directory may be in memory.
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
     let data = directory.path().to_str().unwrap();
     let check = ["check", "--https-listen-port", "0", "--data-dir", data];
     let (code, report) = Cgroup::new("enough", "64M").run(&check);

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::browser::Relays;
 use super::current::{self, Outdated};
 use super::stops::without_stops;
-use super::wait::{Observation, Outcome, Wait};
+use super::wait::{Observation, Outcome, Wait, settling_period};
 use super::{AppliedObject, NodeAddresses, Progress, cron_jobs, hints, reach};
 use crate::pods::{image_progress, last_warning, printable};
 use sampan_base::output::{print, print_notice};
@@ -36,8 +36,6 @@ const IDLE_POLL: Duration = Duration::from_secs(30);
 const SLOW: Duration = Duration::from_secs(2);
 /// After this time the services that work are announced, although others do not.
 const STUCK: Duration = Duration::from_secs(10);
-/// Replaces [`SETTLE`] for pods of HTTP handlers: the node listens for them, and they run no program that could end.
-const SETTLE_HANDLERS: Duration = Duration::from_millis(250);
 /// How long ready pods may take to open the target ports of their Services before that is reported.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most lines that are printed about an object until it is ready again.
@@ -260,15 +258,9 @@ impl<'a> Follower<'a> {
         // The controller of a DaemonSet may not have seen the new node yet.
         let mut settle = if seen.target.kind == "DaemonSet" { SETTLE } else { Duration::ZERO };
         if seen.verdict.is_ready() && !is_settled {
-            for pod in seen.pods.iter().filter(|pod| is_running(pod)) {
-                if restarts(pod) > 0
-                    || !sampan_readiness::service::has_only_handlers(pod, |at| self.health.has_handler(at))
-                {
-                    settle = SETTLE;
-                    break;
-                }
-                settle = SETTLE_HANDLERS;
-            }
+            let running = seen.pods.iter().filter(|pod| is_running(pod));
+            let periods = running.map(|pod| settling_period(pod, |at| self.health.has_handler(at)));
+            settle = periods.max().unwrap_or(settle);
         }
         Observation {
             verdict: seen.verdict.clone(),

@@ -1,11 +1,21 @@
 //! Decides, from the verdicts about the applied objects over time, when the wait for them has succeeded or is in vain. Pure.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use sampan_readiness::Readiness;
+use sampan_readiness::service::has_only_handlers;
+use sampan_readiness::{Readiness, SETTLE, restarts};
+use serde_json::Value;
 
 /// How long failed objects get to recover after all others have become ready: they may have failed for lack of those.
 const RECOVERY: Duration = Duration::from_secs(10);
+/// Replaces [`SETTLE`] for pods of HTTP handlers: the node listens for them, and they run no program that could end.
+const SETTLE_HANDLERS: Duration = Duration::from_millis(250);
+
+/// How long a pod must stay ready to count as a success.
+pub(super) fn settling_period(pod: &Value, has_handler: impl Fn(SocketAddr) -> bool) -> Duration {
+    if restarts(pod) == 0 && has_only_handlers(pod, has_handler) { SETTLE_HANDLERS } else { SETTLE }
+}
 
 /// One look at an object.
 #[derive(Clone, Debug)]
@@ -119,6 +129,23 @@ mod tests {
             let outcome = wait.observe(&look, Duration::from_secs(second.into()));
             (outcome != Outcome::Waiting).then_some((second.into(), outcome))
         })
+    }
+
+    #[test]
+    fn a_program_that_opens_its_port_and_then_crashes_is_no_success() {
+        let pod = serde_json::json!({
+            "spec": {"containers": [{"ports": [{"containerPort": 8080}]}]},
+            "status": {"podIP": "10.42.0.2"},
+        });
+        assert_eq!(settling_period(&pod, |_| true), SETTLE_HANDLERS);
+        let settle = settling_period(&pod, |_| false);
+        let ready = [Observation { verdict: Readiness::Ready, restarts: 0, settle, has_ended: false }];
+        let crashed =
+            [Observation { verdict: Readiness::Failed(String::new()), restarts: 0, settle, has_ended: true }];
+        let mut wait = Wait::default();
+        assert_eq!(wait.observe(&ready, Duration::ZERO), Outcome::Waiting);
+        assert_eq!(wait.observe(&ready, Duration::from_millis(1000)), Outcome::Waiting);
+        assert_eq!(wait.observe(&crashed, Duration::from_millis(1100)), Outcome::Failed);
     }
 
     #[test]

@@ -66,7 +66,7 @@ mod tests {
     use crate::pod::state::{Record, Stage};
 
     /// The seconds from an edit to the restart of a container that had these states of readiness before it.
-    fn restart_after(version: &str, kind: &str, readiness: &[bool]) -> Option<u64> {
+    fn restart_after(version: &str, kind: &str, readiness: &[bool]) -> Option<i64> {
         let owner = json!({"apiVersion": version, "kind": kind, "name": "o", "uid": "o", "controller": true});
         let metadata = json!({"labels": {"pod-template-hash": "h"}, "ownerReferences": [owner]});
         let pod: Pod = serde_json::from_value(json!({"metadata": metadata})).unwrap();
@@ -90,9 +90,11 @@ mod tests {
             assert!(!take_due(&pod, &mut history, start, &mut plan));
         }
         history.outdated = Some(start);
-        (0..60).find(|seconds| {
-            take_due(&pod, &mut history, later(start, Duration::from_secs(*seconds)), &mut plan)
-        })
+        let mut now = start;
+        while !take_due(&pod, &mut history, now, &mut plan) {
+            now = plan.wake.take()?;
+        }
+        Some(now.as_second())
     }
 
     #[test]

@@ -311,6 +311,7 @@ async fn a_stopping_handler_answers_open_connections_and_closes_them() {
     let id = pod.start(serving(&image, &[18_081])).await;
     let mut clients = Vec::new();
     for pause in 0..8_u64 {
+        let (answered, mut first_answer) = tokio::sync::watch::channel(());
         clients.push(tokio::spawn(async move {
             let mut stream = TcpStream::connect("127.42.8.12:18081").await.unwrap();
             loop {
@@ -325,11 +326,12 @@ async fn a_stopping_handler_answers_open_connections_and_closes_them() {
                     assert_eq!(stream.read(&mut [0; 1]).await.unwrap(), 0, "an orderly end");
                     return;
                 }
+                answered.send_replace(());
                 tokio::time::sleep(Duration::from_millis(pause * 20)).await;
             }
         }));
+        first_answer.changed().await.unwrap();
     }
-    tokio::time::sleep(Duration::from_millis(300)).await;
     node.runtime.stop_container(&id, TEST_TIMEOUT).await.unwrap();
     for client in clients {
         tokio::time::timeout(TEST_TIMEOUT, client).await.expect("it ends").unwrap();
