@@ -22,7 +22,6 @@ mod http;
 mod images;
 mod interfaces;
 mod limits;
-mod linker;
 mod logs;
 mod messages;
 mod mqtt_tls;
