@@ -111,8 +111,14 @@ class Player:
         lines, is_found = self.await_view(lambda lines: lines == expected, steady)
         if not is_found:
             difference = [line for line in difflib.ndiff(expected, lines) if not line.startswith("?")]
-            raise Failure("\n".join([f"at {pattern!r} (- expected, + {self.target}):", *difference]))
+            raise Failure("\n".join([f"at {pattern!r} (- expected, + {self.target}):", *difference, *self.warnings()]))
         return lines
+
+    def warnings(self) -> list[str]:
+        """The story's warning events, which often tell why it went another way."""
+        self.client.connection.close()
+        events = self.client.get(f"/api/v1/namespaces/{self.name}/events?fieldSelector=type=Warning")
+        return [f"event: {event['message']!r} ({event.get('count', 1)})" for event in events["items"]]
 
     def apply_difference(self, step: Object, recorded: list[str]) -> list[str]:
         """Changes a recording by a difference that sampan keeps. The manual must list it."""
