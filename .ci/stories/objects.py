@@ -54,8 +54,7 @@ def container(short: Object) -> Object:
         full["command"] = shell(full.pop("run", "idle"))
     for name in ("startupProbe", "livenessProbe", "readinessProbe"):
         if name in full:
-            # A probe may wait for a step, so it outlasts its story unless it has a timeout of its own.
-            full[name] = {"periodSeconds": 1, "timeoutSeconds": 3600, **action(full[name])}
+            full[name] = {"periodSeconds": 1, "timeoutSeconds": 60, **action(full[name])}
     for name in ("postStart", "preStop"):
         if name in full:
             full.setdefault("lifecycle", {})[name] = action(full.pop(name))

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import objects
-from harness import Client, Failure, Object, until
+from harness import UNAVAILABLE, Client, Failure, Object, until
 from view import View
 
 HERE = Path(__file__).parent
@@ -117,7 +117,10 @@ class Player:
     def warnings(self) -> list[str]:
         """The story's warning events, which often tell why it went another way."""
         self.client.connection.close()
-        events = self.client.get(f"/api/v1/namespaces/{self.name}/events?fieldSelector=type=Warning")
+        try:
+            events = self.client.get(f"/api/v1/namespaces/{self.name}/events?fieldSelector=type=Warning")
+        except (Failure, *UNAVAILABLE) as error:
+            return [f"failed to list the events: {error}"]
         return [f"event: {event['message']!r} ({event.get('count', 1)})" for event in events["items"]]
 
     def apply_difference(self, step: Object, recorded: list[str]) -> list[str]:
