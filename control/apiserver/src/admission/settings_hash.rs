@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ring::{digest, hmac};
 use sampan_api::field::{FieldError, FieldPath};
 use sampan_api::meta::ObjectMeta;
+use sampan_api::selector::labels::LabelSelector;
 use sampan_api::status::Status;
 use sampan_kinds::pod_settings::{
     self, Group, HASH, Hashes, REFRESH, Read, Source, SourceKind, UnknownGroup,
@@ -46,11 +47,18 @@ impl SettingsHash {
             return Ok(());
         }
         let reads = pod_settings::template(object).map(pod_settings::reads).unwrap_or_default();
-        let hashes = Box::pin(self.hashes(review.namespace, &groups, &reads)).await?;
+        let hashes = Box::pin(self.hashes(review, &groups, &reads)).await?;
         let old_template = review.old.and_then(pod_settings::template);
         let is_patch = text(review.options, "kind") == "PatchOptions";
         let patches_template = is_patch && pod_settings::template(object) != old_template;
         pod_settings::record(object, review.old, hashes);
+        if let Some(old) = review.old
+            && pod_settings::has_update_strategy(object)
+            && pod_settings::changes_hashes(object, old)
+        {
+            let pods = Box::pin(self.pods(review.namespace, old)).await;
+            pod_settings::record_change(object, old, &pods, jiff::Timestamp::now());
+        }
         // `kubectl rollout undo` prints "rolled back" in any case.
         if patches_template && pod_settings::template(object) == old_template {
             review.warnings.add(NOTHING_UNDONE);
@@ -67,15 +75,24 @@ impl SettingsHash {
         Ok(())
     }
 
-    /// The hashes of these groups. A group that lacks something is left out: new pods could not start.
+    /// The pods of a workload; none if they are too many to list, which must not refuse its write.
+    async fn pods(&self, namespace: &str, workload: &Value) -> Vec<Value> {
+        let Ok(selector) = LabelSelector::from_json(workload.pointer("/spec/selector")) else {
+            return Vec::new();
+        };
+        self.objects.labelled("core/pods", namespace, selector).await.unwrap_or_default()
+    }
+
+    /// The hashes of these groups. A group that lacks something is left out: new pods would not work.
     ///
     /// Stored templates have these hashes, so the computation must stay the same.
     async fn hashes(
         &self,
-        namespace: &str,
+        review: &Review<'_>,
         groups: &BTreeSet<Group>,
         reads: &BTreeSet<Read>,
     ) -> Result<Hashes, Status> {
+        let namespace = review.namespace;
         let mut by_source: BTreeMap<&Source, Vec<&Read>> = BTreeMap::new();
         for read in reads.iter().filter(|read| groups.contains(&read.group)) {
             by_source.entry(&read.source).or_default().push(read);
@@ -91,6 +108,16 @@ impl SettingsHash {
             let found = self.objects.stored(plural, namespace, &source.name).await?;
             for read in reads {
                 let Some(values) = read.values(found.as_ref()) else {
+                    // A missing object is usual, because manifests are applied in any order.
+                    if let Some(key) = read.key()
+                        && found.is_some()
+                    {
+                        let Source { kind, name } = source;
+                        review.warnings.add(format!(
+                            "{} {name:?} has no key {key:?}: edits of these pods' settings are not rolled out without it",
+                            kind.name()
+                        ));
+                    }
                     sums.remove(&read.group);
                     continue;
                 };

@@ -95,7 +95,38 @@ async fn only_the_mounted_keys_decide_about_the_template_whoever_writes_it() {
     let replaced = api(&cluster, "Deployment").replace("web", &PostParams::default(), &replacement).await;
     assert_eq!(replaced.unwrap().data["spec"]["template"], edited);
     assert_eq!(template_after(json!({"file": "1"})).await, first);
-    assert_ne!(template_after(json!({})).await, first, "a missing key is mounted as an empty directory");
+    assert_eq!(
+        template_after(json!({})).await,
+        first,
+        "new pods would get an empty directory for their file"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undone_edit_replaces_an_old_pod_that_has_restarted_with_it() {
+    let cluster = cluster().await;
+    create_sources(&cluster).await;
+    let mut manifest = workload("StatefulSet");
+    manifest["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
+    apply(&cluster, &manifest).await.unwrap();
+    let pods = api(&cluster, "Pod");
+    until("a pod", async || pods.get_opt("web-0").await.unwrap()).await;
+    let hash_after_undo = async |started_at: &str| {
+        edit(&cluster, "ConfigMap", json!({"file": "typo"})).await;
+        apply(&cluster, &manifest).await.unwrap();
+        let container = json!({
+            "name": "c", "image": "i", "imageID": "", "ready": true, "restartCount": 0,
+            "state": {"running": {"startedAt": started_at}},
+        });
+        let patch = Patch::Merge(json!({"status": {"containerStatuses": [container]}}));
+        pods.patch_status("web-0", &PatchParams::default(), &patch).await.unwrap();
+        // A list waits for the cache, which admission reads.
+        pods.list(&Default::default()).await.unwrap();
+        edit(&cluster, "ConfigMap", json!({"file": "1"})).await;
+        hash(&apply(&cluster, &manifest).await.unwrap())
+    };
+    assert_eq!(hash_after_undo("2020-01-01T00:00:00Z").await, None);
+    assert!(hash_after_undo("2200-01-01T00:00:00Z").await.unwrap().starts_with("undone="));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,7 +12,7 @@ use crate::validation::view::text;
 /// On a workload: the groups that this write refreshes, with commas. It is never stored.
 pub const REFRESH: &str = "sampan.dev/refresh-settings";
 /// On a workload: the first hash of each group, as `GROUP=HASH` with commas.
-const BASELINE: &str = "sampan.dev/settings-baseline";
+pub(super) const BASELINE: &str = "sampan.dev/settings-baseline";
 /// On a template: the hashes that differ from the baseline, in the same form.
 pub const HASH: &str = "sampan.dev/settings-hash";
 
@@ -76,7 +76,7 @@ pub fn take_request(object: &mut Value) -> Result<BTreeSet<Group>, UnknownGroup>
 
 /// Whether a change of this group would be noticed.
 pub fn has_baseline(object: &Value, group: Group) -> bool {
-    load(object, BASELINE).contains_key(&group)
+    load(object, BASELINE).contains_key(group.name())
 }
 
 /// Records hashes in an object that replaces `old`. The other groups keep those of `old`, whatever the client has sent.
@@ -86,11 +86,11 @@ pub fn record(object: &mut Value, old: Option<&Value>, present: Hashes) {
     let mut baseline = load(before, BASELINE);
     let mut differing = before.pointer(pointer).map(|template| load(template, HASH)).unwrap_or_default();
     for (group, hash) in present {
-        differing.remove(&group);
+        differing.remove(group.name());
         let Some(hash) = hash else { continue };
-        let first = baseline.entry(group).or_insert_with(|| hash.clone());
+        let first = baseline.entry(group.name().to_owned()).or_insert_with(|| hash.clone());
         if hash != *first {
-            differing.insert(group, hash);
+            differing.insert(group.name().to_owned(), hash);
         }
     }
     store(object, BASELINE, &baseline);
@@ -99,17 +99,17 @@ pub fn record(object: &mut Value, old: Option<&Value>, present: Hashes) {
     }
 }
 
-fn load(object: &Value, annotation: &str) -> BTreeMap<Group, String> {
+pub(super) fn load(object: &Value, annotation: &str) -> BTreeMap<String, String> {
     let entries = ObjectMeta::of(object).annotation(annotation).unwrap_or_default().split(',');
     let entries = entries.filter_map(|entry| entry.split_once('='));
-    entries.filter_map(|(name, hash)| Some((Group::parse(name)?, hash.to_owned()))).collect()
+    entries.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-fn store(object: &mut Value, annotation: &str, hashes: &BTreeMap<Group, String>) {
-    if hashes.is_empty() {
+pub(super) fn store(object: &mut Value, annotation: &str, entries: &BTreeMap<String, String>) {
+    if entries.is_empty() {
         return remove_annotation(object, annotation);
     }
-    let entries: Vec<_> = hashes.iter().map(|(group, hash)| format!("{}={hash}", group.name())).collect();
+    let entries: Vec<_> = entries.iter().map(|(name, value)| format!("{name}={value}")).collect();
     meta::set_annotation(object, annotation, &entries.join(","));
 }
 

@@ -36,7 +36,7 @@ pub struct Source {
     pub name: String,
 }
 
-/// What must exist for the pod to start.
+/// What must exist for the pod to work. In place of a file whose key is missing, the node mounts an empty directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Required {
     Nothing,
@@ -96,7 +96,12 @@ impl Read {
         Self { source: Source { kind, name: name.to_owned() }, group, key: key.map(str::to_owned), required }
     }
 
-    /// The keys and values that the pod gets, given the source if it exists; `None` if the pod could not start.
+    /// The key that is read; `None` stands for all keys.
+    pub fn key(&self) -> Option<&str> {
+        self.key.as_deref()
+    }
+
+    /// The keys and values that the pod gets, given the source if it exists; `None` if it lacks one that it requires.
     pub fn values<'a>(&self, found: Option<&'a Value>) -> Option<BTreeMap<&'a str, &'a str>> {
         let Some(found) = found else {
             return (self.required == Required::Nothing).then(BTreeMap::new);
@@ -173,8 +178,10 @@ fn add_files(group: Group, volume: &Value, sub_path: &str, found: &mut BTreeSet<
         if items.is_empty() {
             let key = mounted.file_name().and_then(|name| name.to_str());
             let mut read = Read::new(group, kind, reference, key);
-            // For a key that is missing, the node mounts an empty directory.
-            read.required = read.required.min(Required::Object);
+            if !projected.is_empty() {
+                // Another source may have the key.
+                read.required = read.required.min(Required::Object);
+            }
             found.insert(read);
         }
     }

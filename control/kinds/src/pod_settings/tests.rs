@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// The keys of a group that a pod gets where only the objects named `there` exist; `None` if it could not start.
+/// The keys of a group that a pod gets where only the objects named `there` exist; `None` if it lacks one.
 fn keys(spec: &Value, group: Group) -> Option<String> {
     let there = json!({"data": {"a": "1", "b": "2"}, "binaryData": {"c": "Mw=="}});
     let mut keys = String::new();
@@ -26,7 +26,7 @@ fn a_sub_path_reads_only_the_keys_below_it() {
         (&plain, "subPath", "a", Some("a")),
         (&plain, "subPath", "./c", Some("c")),
         (&plain, "subPath", ".", Some("abc")),
-        (&plain, "subPath", "removed", Some("")),
+        (&plain, "subPath", "removed", None),
         (&plain, "subPathExpr", "$(POD)", Some("abc")),
         (&renamed, "subPath", "d/y", Some("b")),
         (&renamed, "subPath", "d", Some("ab")),
