@@ -1,4 +1,5 @@
-//! The file of the containers that ended only because the node was shut down. Their exit code says nothing about their work.
+//! The file of the containers that the node has stopped for its shutdown or for their restart. Their exit code says nothing
+//! about their work.
 
 use std::collections::HashSet;
 use std::io::ErrorKind;

@@ -261,6 +261,7 @@ impl Kubelet {
         sampan_util::spawn(background.clone().run_until_cancelled_owned(async move {
             if reader.synced().await {
                 manager.mirrors_complete();
+                manager.release_unused_devices();
             }
             // The node's own copy may lack its newest pods. Without their records, it would start them a second time.
             let link = manager.context().config.link.as_ref();

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use sampan_client::EventType;
 use sampan_cri::ContainerStatus;
@@ -66,6 +67,8 @@ pub struct Manager {
     mirrors: Mirrors,
     /// Set when the node stops: the time when pods are killed.
     halting: Mutex<Option<Timestamp>>,
+    /// Held while the interrupted containers are collected and written, so that an older list never replaces a newer one.
+    interrupted_file: Mutex<()>,
     clock: sampan_clock::Clock,
 }
 
@@ -85,6 +88,7 @@ impl Manager {
             busy: watch::Sender::new(0),
             mirrors: Mirrors::default(),
             halting: Mutex::default(),
+            interrupted_file: Mutex::default(),
             clock: sampan_clock::Clock::default(),
         })
     }
@@ -160,7 +164,11 @@ impl Manager {
             self.release_former_address(&uid);
         } else {
             verdict = self.admit(&resize::allocated(&pod, &state.allocation), known);
-            self.context.objects.pin(spec::namespace(&pod), &ReferencedNames::of_pod(&pod), &uid);
+            let references = ReferencedNames::of_pod(&pod);
+            if pod.annotations().contains_key(sampan_kinds::pod_settings::HASH) {
+                self.context.objects.invalidate(spec::namespace(&pod), &references);
+            }
+            self.context.objects.pin(spec::namespace(&pod), &references, &uid);
         }
         let slot = self.slots.insert(pod, state);
         self.sync_next_images(&slot);
@@ -192,6 +200,12 @@ impl Manager {
         }
         ledger.add(pod);
         None
+    }
+
+    /// Frees the devices of unknown pods that do not run. An offline node must not keep them until a server lists its pods.
+    pub fn release_unused_devices(&self) {
+        let running = self.found.lock().running_pods();
+        self.context.devices.release(|uid| !running.contains(uid) && self.slots.get(uid).is_none());
     }
 
     /// A server has listed the pods: removes sandboxes and directories of pods that are not in it.

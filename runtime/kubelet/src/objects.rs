@@ -3,7 +3,7 @@
 //! A pod pins ([`Objects::pin`]) the objects that it refers to while it is on the node. Pinned objects are
 //! watched one by one (a node may be allowed to read no others), up to a number. Those beyond it, and those whose
 //! watch may have missed something, are read again once a minute. The pods that pinned an object are notified when
-//! it changes. An immutable object is read once.
+//! it changes. An immutable object is read once for each new pod: it may have been deleted and created again.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
@@ -77,6 +77,16 @@ impl Objects {
         }
     }
 
+    /// Makes the next fetch of these objects read them. A pod may arrive before the change for which it was created.
+    pub fn invalidate(&self, namespace: &str, wanted: &ReferencedNames) {
+        for name in &wanted.config_maps {
+            self.config_maps.invalidate(namespace, name);
+        }
+        for name in &wanted.secrets {
+            self.secrets.invalidate(namespace, name);
+        }
+    }
+
     /// Records that a pod no longer refers to these objects.
     pub fn unpin(&self, namespace: &str, wanted: &ReferencedNames, pod: &str) {
         for name in &wanted.config_maps {
@@ -112,11 +122,32 @@ struct Entry<K> {
     watch: Option<CancellationToken>,
     /// Whether the watch has delivered the object's state.
     live: bool,
+    /// Whether the value may be older than a pod that uses it.
+    is_suspect: bool,
 }
 
 impl<K> Default for Entry<K> {
     fn default() -> Self {
-        Self { value: None, read_at: None, users: HashSet::new(), watch: None, live: false }
+        Self {
+            value: None,
+            read_at: None,
+            users: HashSet::new(),
+            watch: None,
+            live: false,
+            is_suspect: false,
+        }
+    }
+}
+
+impl<K: Object> Entry<K> {
+    /// Whether the object never changes again.
+    fn is_settled(&self) -> bool {
+        self.value.as_ref().is_some_and(|value| value.is_immutable())
+    }
+
+    fn has_version_of(&self, other: Option<&Arc<K>>) -> bool {
+        let version = |value: &Arc<K>| (value.meta().uid.clone(), value.meta().resource_version.clone());
+        self.value.as_ref().map(version) == other.map(version)
     }
 }
 
@@ -169,27 +200,52 @@ impl<K: Object> Cache<K> {
 
     async fn get(&self, namespace: &str, name: &str) -> Result<Option<Arc<K>>, ApiError> {
         let key = (namespace.to_owned(), name.to_owned());
-        {
-            let entries = self.inner.entries.lock();
-            if let Some(entry) = entries.get(&key) {
-                let fresh = entry.read_at.is_some_and(|at| at.elapsed() < CACHE_TIME);
-                let settled = entry.value.as_ref().is_some_and(|value| value.is_immutable());
-                if entry.live || fresh || settled {
+        let mut cached = None;
+        if let Some(entry) = self.inner.entries.lock().get(&key) {
+            let fresh = entry.read_at.is_some_and(|at| at.elapsed() < CACHE_TIME);
+            if entry.live || fresh || entry.is_settled() {
+                if !entry.is_suspect {
                     return Ok(entry.value.clone());
                 }
+                cached = Some(entry.value.clone());
             }
         }
         let api: Api<K> = Api::namespaced(self.inner.client.clone(), namespace);
-        let value = api.get_opt(name).await?.map(Arc::new);
+        let value = match api.get_opt(name).await {
+            Ok(value) => value.map(Arc::new),
+            // Without a server, a suspicion must not keep a pod from starting.
+            Err(error) => return cached.ok_or_else(|| error.into()),
+        };
+        self.store(key, value.clone());
+        Ok(value)
+    }
+
+    /// Keeps the result of a read, if the object is pinned.
+    fn store(&self, key: Key, value: Option<Arc<K>>) {
         let mut entries = self.inner.entries.lock();
-        // Only pinned objects are kept.
-        if let Some(entry) = entries.get_mut(&key)
-            && !entry.live
-        {
-            entry.value = value.clone();
+        let Some(entry) = entries.get_mut(&key) else { return };
+        let was_suspect = std::mem::take(&mut entry.is_suspect);
+        if was_suspect && !entry.has_version_of(value.as_ref()) {
+            // Its watch is late, or has ended with an immutable object.
+            let stop = entry.watch.as_mut().map(|stop| {
+                std::mem::take(stop).cancel();
+                stop.clone()
+            });
+            drop(entries);
+            self.inner.put(&key, value, None);
+            if let Some(stop) = stop {
+                sampan_util::spawn(watch(self.inner.clone(), key, stop));
+            }
+        } else if !entry.live {
+            entry.value = value;
             entry.read_at = Some(Instant::now());
         }
-        Ok(value)
+    }
+
+    fn invalidate(&self, namespace: &str, name: &str) {
+        if let Some(entry) = self.inner.entries.lock().get_mut(&(namespace.to_owned(), name.to_owned())) {
+            entry.is_suspect = true;
+        }
     }
 
     fn pin(&self, namespace: &str, name: &str, pod: &str) {
@@ -198,6 +254,7 @@ impl<K: Object> Cache<K> {
         let watches = entries.values().filter(|entry| entry.watch.is_some()).count();
         let entry = entries.entry(key.clone()).or_default();
         entry.users.insert(pod.to_owned());
+        entry.is_suspect |= entry.is_settled();
         if entry.watch.is_none() && watches < MAX_WATCHES {
             let stop = CancellationToken::new();
             entry.watch = Some(stop.clone());
@@ -247,11 +304,8 @@ impl<K: Object> Inner<K> {
             if from.is_some_and(CancellationToken::is_cancelled) {
                 return;
             }
-            let version = |value: &Option<Arc<K>>| {
-                value.as_ref().map(|value| (value.meta().uid.clone(), value.meta().resource_version.clone()))
-            };
             let known = entry.read_at.is_some();
-            let changed = version(&entry.value) != version(&value);
+            let changed = !entry.has_version_of(value.as_ref());
             entry.live = from.is_some();
             entry.read_at = Some(Instant::now());
             entry.value = value;
@@ -271,8 +325,7 @@ impl<K: Object> Inner<K> {
 
     /// Whether the watch of an object can end because the object never changes again.
     fn is_settled(&self, key: &Key) -> bool {
-        let entries = self.entries.lock();
-        entries.get(key).and_then(|entry| entry.value.as_ref()).is_some_and(|value| value.is_immutable())
+        self.entries.lock().get(key).is_some_and(Entry::is_settled)
     }
 }
 

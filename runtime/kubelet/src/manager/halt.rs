@@ -55,8 +55,10 @@ impl Manager {
         self.record_interrupted(&[]);
     }
 
-    /// Writes down the containers that this shutdown and earlier ones have stopped, and those of the pods that come next.
-    fn record_interrupted(&self, next: &[Arc<Slot>]) {
+    /// Writes down the containers that the node has interrupted, in this run or earlier ones, and those of the pods that come
+    /// next. Blocking.
+    pub(super) fn record_interrupted(&self, next: &[Arc<Slot>]) {
+        let _writing = self.interrupted_file.lock();
         let mut ids = self.context.interrupted.clone();
         ids.extend(self.all().iter().flat_map(|slot| slot.interrupted()));
         ids.extend(next.iter().flat_map(|slot| slot.running()).map(|(_, record)| record.id));

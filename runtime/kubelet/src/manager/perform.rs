@@ -175,6 +175,11 @@ impl Manager {
         id: ContainerId,
         grace: Duration,
     ) {
+        if slot.forced_restarts().contains(&id) {
+            // The power may fail between its exit and its restart.
+            let manager = self.clone();
+            drop(tokio::task::spawn_blocking(move || manager.record_interrupted(&[])).await);
+        }
         let hook = self.begin_pre_stop(&slot, &pod, &name, &id, grace);
         let grace = stop::after_hook(hook.cancelled(), grace).await;
         let is_final = {

@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::act::record::timestamp;
 use crate::pod::resize::AppliedResources;
-use crate::pod::spec;
+use crate::pod::restart::{Policy, container_policy};
+use crate::pod::spec::{self, Role};
 use crate::pod::state::{Exit, PodState, Record, Sandbox, SandboxInfo, Stage, VolumeStage};
 use crate::server::counters::PodCounters;
 use crate::volumes::MountedVolumes;
@@ -90,9 +91,21 @@ impl Slot {
         self.inner.lock().volumes.clone()
     }
 
-    /// The containers that were running when the node's shutdown began.
+    /// The containers whose exit code says nothing about their work: those that were running when the node's shutdown
+    /// began, and the [`Self::forced_restarts`].
     pub fn interrupted(&self) -> Vec<ContainerId> {
-        self.inner.lock().interrupted.clone()
+        let mut ids = self.forced_restarts();
+        ids.extend_from_slice(&self.inner.lock().interrupted);
+        ids
+    }
+
+    /// The containers that the node stops in order to restart them, and whose exit with 0 would otherwise be final.
+    pub(super) fn forced_restarts(&self) -> Vec<ContainerId> {
+        let inner = self.inner.lock();
+        let containers = spec::main_containers(&inner.pod)
+            .filter(|container| container_policy(&inner.pod, Role::Main, container) == Policy::OnFailure);
+        let newest = containers.filter_map(|container| inner.state.newest(&container.name));
+        newest.filter(|record| record.unhealthy).map(|record| record.id.clone()).collect()
     }
 
     /// Whether the pod has running containers or a sandbox.
@@ -248,6 +261,14 @@ impl Inventory {
         // If a main container was created, the init containers have completed.
         state.initialized = spec::main_containers(pod).any(|main| state.current(&main.name).is_some());
         known
+    }
+
+    /// The UIDs of the pods that were not taken, and have a running container.
+    pub(super) fn running_pods(&self) -> HashSet<String> {
+        let containers = self.containers.values().flatten();
+        let running =
+            containers.filter(|container| matches!(container.state, ContainerState::Running { .. }));
+        running.map(|container| container.pod.uid.clone()).collect()
     }
 
     /// The sandboxes of pods that were not taken.

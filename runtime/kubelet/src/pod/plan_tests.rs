@@ -721,7 +721,7 @@ impl Driven {
         let earlier = std::mem::replace(&mut self.state, PodState::new(at(0)));
         for (name, history) in earlier.containers {
             for record in history.records.into_iter().filter(&is_kept) {
-                self.state.container_mut(&name).put(Record { unhealthy: false, ..record });
+                self.state.container_mut(&name).put(record);
             }
         }
         crate::pod::recall::recall(&self.pod, &mut self.state, at(self.now));
@@ -730,7 +730,7 @@ impl Driven {
 }
 
 #[test]
-fn a_container_that_a_probe_has_ended_with_0_is_not_complete_also_after_a_restart_of_the_node() {
+fn a_container_that_a_probe_has_ended_with_0_is_not_complete() {
     let container = json!({ "name": "a", "image": "x", "startupProbe": {} });
     let mut driven = Driven::new(json!({ "restartPolicy": "OnFailure", "containers": [container] }));
     driven.up();
@@ -741,10 +741,16 @@ fn a_container_that_a_probe_has_ended_with_0_is_not_complete_also_after_a_restar
         driven.stopped("a", 0);
         assert_eq!(driven.phase(), "Running");
     }
-    driven.restart_node(|_| true);
-    assert_eq!(driven.phase(), "Running");
     driven.delete(30);
     assert_eq!(driven.phase(), "Failed");
+}
+
+#[test]
+fn a_restarted_node_knows_that_a_running_container_has_been_ready() {
+    let mut driven = Driven::simple("Always");
+    driven.started("a");
+    driven.restart_node(|_| true);
+    assert_eq!(driven.state.container_mut("a").last_ready_attempt, Some(0));
 }
 
 #[test]

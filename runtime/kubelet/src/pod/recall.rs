@@ -8,11 +8,10 @@ use sampan_cri::{ContainerId, SandboxId};
 
 use super::container_status::{SCHEME, UNKNOWN_EXIT, container_id};
 use super::restart::{Policy, container_policy};
-use super::spec::{self, Role};
+use super::spec;
 use super::state::{Exit, PodState, Record, Stage};
 
-/// Continues the restart counts, and keeps a container from being started again, or from counting as complete, only
-/// because the node has forgotten something.
+/// Continues the restart counts, and keeps a container from being started again only because the node has forgotten something.
 pub fn recall(pod: &Pod, state: &mut PodState, now: Timestamp) {
     let Some(status) = &pod.status else { return };
     let is_settled = state.settled;
@@ -22,11 +21,11 @@ pub fn recall(pod: &Pod, state: &mut PodState, now: Timestamp) {
         let history = state.container_mut(&reported.name);
         let attempt = u32::try_from(reported.restart_count).unwrap_or(0);
         history.first_attempt = attempt.saturating_add(1);
-        if let Some(record) = history.records.last_mut() {
-            // A container that has ended is reported as waiting only if its restart is due.
-            let is_waiting = reported.state.as_ref().is_some_and(|state| state.waiting.is_some());
-            record.unhealthy =
-                role == Role::Main && is_waiting && record.has_succeeded() && container_id(record) == *id;
+        if let Some(record) = history.records.last() {
+            // Its probes begin anew, so it could pass for a container that has never been ready.
+            if reported.ready && container_id(record) == *id {
+                history.last_ready_attempt = Some(record.attempt);
+            }
         } else if !is_settled && container_policy(pod, role, container) == Policy::Never {
             history.records.extend(lost_record(reported, attempt, now));
         }

@@ -122,18 +122,31 @@ fn mounts(copies: &Path) -> Vec<(String, String, PathBuf)> {
     found
 }
 
-/// Whether two files, or all files in two directories, have the same content.
-fn is_same(one: &Path, other: &Path) -> bool {
-    let names = |path: &Path| -> Option<BTreeSet<std::ffi::OsString>> {
-        Some(fs::read_dir(path).ok()?.flatten().map(|entry| entry.file_name()).collect())
-    };
-    match (names(one), names(other)) {
-        (None, None) => bounded::read_small(one).ok() == bounded::read_small(other).ok(),
-        (Some(here), Some(there)) => {
-            here == there && here.iter().all(|name| is_same(&one.join(name), &other.join(name)))
+/// Whether a file, or all files in a directory, have the same content as their copy.
+fn is_same(original: &Path, copy: &Path) -> bool {
+    match (names(original), names(copy)) {
+        (None, None) => bounded::read_small(original).ok() == bounded::read_small(copy).ok(),
+        (Some(originals), Some(copies)) => {
+            originals.is_subset(&copies)
+                && originals.iter().all(|name| is_same(&original.join(name), &copy.join(name)))
+                // The container's other mounts may have their mount points in the copy.
+                && copies.difference(&originals).all(|name| has_no_data(&copy.join(name)))
         }
         _ => false,
     }
+}
+
+/// Whether a file, or each file below a directory, is empty.
+fn has_no_data(path: &Path) -> bool {
+    match names(path) {
+        Some(names) => names.iter().all(|name| has_no_data(&path.join(name))),
+        None => fs::metadata(path).is_ok_and(|file| file.len() == 0),
+    }
+}
+
+/// The names in a directory; `None` for anything else.
+fn names(path: &Path) -> Option<BTreeSet<std::ffi::OsString>> {
+    Some(fs::read_dir(path).ok()?.flatten().map(|entry| entry.file_name()).collect())
 }
 
 /// Copies a file or a directory with its modes, following links.
@@ -178,6 +191,21 @@ mod tests {
         fs::write(dir.path().join("file"), "").unwrap();
         assert!(resolve(&writable(dir.path()), "file", Path::new("/unused")).unwrap().is_file());
         assert!(resolve(&writable(dir.path()), "file/below", Path::new("/unused")).is_err());
+    }
+
+    #[test]
+    fn mount_points_make_no_copy_outdated() {
+        let dir = tempfile::tempdir().unwrap();
+        let original = dir.path().join("original");
+        let copy = dir.path().join("copy");
+        fs::create_dir(&original).unwrap();
+        fs::write(original.join("a"), "1").unwrap();
+        copy_tree(&original, &copy).unwrap();
+        fs::create_dir_all(copy.join("tls/keys")).unwrap();
+        fs::write(copy.join("tls/ca.pem"), "").unwrap();
+        assert!(is_same(&original, &copy));
+        fs::remove_file(original.join("a")).unwrap();
+        assert!(!is_same(&original, &copy));
     }
 
     #[test]

@@ -61,6 +61,26 @@ async fn a_container_keeps_its_granted_device_over_a_restart_of_the_node() {
 }
 
 #[tokio::test]
+async fn an_offline_node_frees_the_device_of_a_pod_that_it_does_not_know() {
+    let (_link, offline) = watch::channel(sampan_client::ApiLink::default());
+    let configure = |config: &mut Config| {
+        config.devices = vec![format!("{RESOURCE}=/dev/null").parse().unwrap()];
+        config.link = Some(offline.clone());
+    };
+    let node = TestNode::start_with(configure).await;
+    reports(&node, json!(["1", "1"])).await;
+    ask(&node, "p");
+    node.phase("p", "Running").await;
+    let stopped = node.stop().await;
+    stopped.0.delete_pod("ns", "p", 0);
+    let node = TestNode::launch_again(stopped, configure).await;
+    reports(&node, json!(["1", "1"])).await;
+    ask(&node, "q");
+    node.phase("q", "Running").await;
+    assert!(node.runtime.newest("p").is_some(), "its record stays until a server has listed the pods");
+}
+
+#[tokio::test]
 async fn an_administrator_adds_and_removes_an_extended_resource() {
     let node = TestNode::start().await;
     node.api.edit("nodes", "", "n1", |node| node["status"]["capacity"][RESOURCE] = json!("1"));

@@ -125,6 +125,17 @@ impl FakeApi {
         state.put(key, object, "MODIFIED");
     }
 
+    /// Changes an object before any watch learns of it.
+    pub fn edit_unnoticed(&self, resource: &str, namespace: &str, name: &str, edit: impl FnOnce(&mut Value)) {
+        let key = (resource.to_owned(), namespace.to_owned(), name.to_owned());
+        let mut state = self.state.lock();
+        state.version += 1;
+        let version = json!(state.version.to_string());
+        let object = state.objects.get_mut(&key).unwrap();
+        object["metadata"]["resourceVersion"] = version;
+        edit(object);
+    }
+
     /// Deletes a pod with a grace period; 0 removes it at once.
     pub fn delete_pod(&self, namespace: &str, name: &str, grace: i64) {
         let key = ("pods".to_owned(), namespace.to_owned(), name.to_owned());

@@ -179,3 +179,19 @@ async fn a_pod_that_the_shutdown_has_ended_with_0_has_not_succeeded() {
     let pod = node.phase("p", "Failed").await;
     assert_eq!(pod["status"]["containerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
 }
+
+#[tokio::test]
+async fn a_container_that_a_probe_has_ended_with_0_has_not_succeeded_after_a_crash() {
+    let node = TestNode::start().await;
+    let probe =
+        json!({ "exec": { "command": ["cat", "/absent"] }, "periodSeconds": 1, "failureThreshold": 1 });
+    let container = json!({ "name": "a", "image": "there:1", "command": ["polite"], "livenessProbe": probe });
+    node.pod("p", json!({ "restartPolicy": "OnFailure", "containers": [container] }));
+    node.waiting("p", "CrashLoopBackOff").await;
+    let attempt = node.runtime.newest("a").unwrap().config.attempt;
+    // An offline node's copy of the status may be much older.
+    node.api.edit("pods", "ns", "p", |pod| pod["status"] = json!({ "phase": "Running" }));
+    let node = node.crash().await;
+    let restarted = || node.runtime.newest("a").filter(|newest| newest.config.attempt > attempt);
+    eventually("a restart", restarted, || format!("{:#?}", node.api.get("pods", "ns", "p"))).await;
+}

@@ -255,3 +255,31 @@ async fn the_environment_is_built_from_everything_a_pod_refers_to() {
     assert_eq!(config.resources.cpu_limit_millis, Some(250));
     assert_eq!(config.resources.memory_limit_bytes, Some(64 << 20));
 }
+
+#[tokio::test]
+async fn a_new_pod_gets_a_replaced_immutable_object_and_the_edit_for_which_it_was_created() {
+    for (is_immutable, annotations) in
+        [(true, json!({})), (false, json!({ "sampan.dev/settings-hash": "h" }))]
+    {
+        let node = TestNode::start().await;
+        let source =
+            json!({ "metadata": { "name": "cfg" }, "immutable": is_immutable, "data": { "k": "1" } });
+        node.api.create("configmaps", "ns", source);
+        let mut spec = pod(
+            json!([{ "name": "cfg", "configMap": { "name": "cfg" } }]),
+            json!([{ "name": "cfg", "mountPath": "/cfg" }]),
+        );
+        node.pod("old", spec.clone());
+        node.phase("old", "Running").await;
+        node.api.edit_unnoticed("configmaps", "ns", "cfg", |source| source["data"]["k"] = json!("2"));
+
+        spec["nodeName"] = json!("n1");
+        spec["containers"][0]["name"] = json!("b");
+        spec["containers"][0]["envFrom"] = json!([{ "configMapRef": { "name": "cfg" } }]);
+        let metadata = json!({ "name": "new", "annotations": annotations });
+        node.api.create("pods", "ns", json!({ "metadata": metadata, "spec": spec }));
+        node.phase("new", "Running").await;
+        let variables = node.runtime.newest("b").unwrap().config.env;
+        assert!(variables.contains(&("k".into(), "2".into())), "{variables:?}");
+    }
+}
