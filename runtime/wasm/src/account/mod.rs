@@ -375,6 +375,15 @@ impl Account {
         }
     }
 
+    /// Asks the idle instances to end whose memory would relieve the shortage; returns whether there are any.
+    fn reclaim_idle(&self, shortage: Shortage) -> bool {
+        match shortage {
+            Shortage::PodMemory => self.node.reclaim_idle_of(|other| Arc::ptr_eq(&other.pod, &self.pod)),
+            Shortage::NodeMemory => self.node.reclaim_idle(),
+            _ => false,
+        }
+    }
+
     /// Frees memory of others, for `wanted` bytes more.
     fn reclaim_memory(&self, shortage: Shortage, wanted: u64) -> ReclaimOutcome {
         match shortage {

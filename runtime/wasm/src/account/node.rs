@@ -204,8 +204,13 @@ impl NodeAccount {
 
     /// Asks all idle instances to end; returns whether there are any.
     pub(super) fn reclaim_idle(&self) -> bool {
+        self.reclaim_idle_of(|_| true)
+    }
+
+    /// The same for some containers.
+    pub(super) fn reclaim_idle_of(&self, is_selected: impl Fn(&Account) -> bool) -> bool {
         let mut containers = self.containers();
-        containers.retain(|account| account.usage.lock().idle > 0);
+        containers.retain(|account| is_selected(account) && account.usage.lock().idle > 0);
         for account in &containers {
             account.reclaim.notify_waiters();
         }

@@ -143,7 +143,7 @@ pub(crate) fn forward(wanted: &[Forward], container: &Arc<Container>) -> io::Res
         });
     }
     for server in servers {
-        let server = container.account.cpu.clone().poll(server);
+        let server = container.account.cpu.clone().in_turns(server);
         forwards.tasks.spawn(forwards.stop_listening.clone().run_until_cancelled_owned(server));
     }
     Ok(forwards)

@@ -8,8 +8,16 @@ pub(super) struct Queue<J> {
     waiting: VecDeque<J>,
     /// Idle instances. The one that became idle last is woken first, so that
     /// surplus ones stay idle until they end.
-    idle: Vec<(u64, Waker)>,
+    idle: Vec<Offer>,
     workers: usize,
+}
+
+/// An instance that can take a request.
+struct Offer {
+    id: u64,
+    waker: Waker,
+    /// The number of its requests in progress. They wait now, but one may begin to compute at any time.
+    running: usize,
 }
 
 impl<J> Default for Queue<J> {
@@ -33,7 +41,7 @@ pub(super) enum Assignment<J> {
 impl<J> Queue<J> {
     /// Assigns a request.
     pub(super) fn assign(&mut self, job: J, max_workers: usize, max_waiting: usize) -> Assignment<J> {
-        if let Some((_, waker)) = self.idle.pop() {
+        if let Some(Offer { waker, .. }) = self.idle.pop() {
             self.waiting.push_back(job);
             return Assignment::Woken(waker);
         }
@@ -49,9 +57,9 @@ impl<J> Queue<J> {
 
     /// Assigns a request that must not wait behind others.
     pub(super) fn assign_first(&mut self, job: J) -> Assignment<J> {
-        let Some((_, waker)) = self.idle.pop() else { return self.start(job) };
+        let Some(at) = self.idle.iter().rposition(|offer| offer.running == 0) else { return self.start(job) };
         self.waiting.push_front(job);
-        Assignment::Woken(waker)
+        Assignment::Woken(self.idle.remove(at).waker)
     }
 
     /// Assigns a request to a new instance, however many there are.
@@ -73,7 +81,7 @@ impl<J> Queue<J> {
     /// Takes back a request whose new instance does not fit yet; returns an idle instance that must be woken for it.
     pub(super) fn requeue(&mut self, job: J) -> Option<Waker> {
         self.waiting.push_back(job);
-        self.idle.pop().map(|(_, waker)| waker)
+        self.idle.pop().map(|offer| offer.waker)
     }
 
     /// The request that has waited longest, for a new instance.
@@ -81,9 +89,9 @@ impl<J> Queue<J> {
         self.waiting.pop_front()
     }
 
-    /// Instance `id` is free: returns the next request, or records the instance as idle.
-    pub(super) fn take(&mut self, id: u64, waker: &Waker) -> Option<J> {
-        let known = self.idle.iter().position(|(idle, _)| *idle == id);
+    /// Instance `id` has room beside its `running` requests: returns the next request, or records the instance as idle.
+    pub(super) fn take(&mut self, id: u64, running: usize, waker: &Waker) -> Option<J> {
+        let known = self.idle.iter().position(|offer| offer.id == id);
         if let Some(job) = self.waiting.pop_front() {
             if let Some(at) = known {
                 self.idle.remove(at);
@@ -91,8 +99,11 @@ impl<J> Queue<J> {
             return Some(job);
         }
         match known.and_then(|at| self.idle.get_mut(at)) {
-            Some((_, known)) => known.clone_from(waker),
-            None => self.idle.push((id, waker.clone())),
+            Some(known) => {
+                known.waker.clone_from(waker);
+                known.running = running;
+            }
+            None => self.idle.push(Offer { id, waker: waker.clone(), running }),
         }
         None
     }
@@ -100,11 +111,11 @@ impl<J> Queue<J> {
     /// Instance `id` takes no more requests at present. If it was woken for a request, another instance gets
     /// that one: the result says how.
     pub(super) fn decline(&mut self, id: u64, max_workers: usize) -> Assignment<J> {
-        self.idle.retain(|(idle, _)| *idle != id);
+        self.idle.retain(|offer| offer.id != id);
         if self.waiting.is_empty() {
             return Assignment::Waits;
         }
-        if let Some((_, waker)) = self.idle.pop() {
+        if let Some(Offer { waker, .. }) = self.idle.pop() {
             return Assignment::Woken(waker);
         }
         if self.workers < max_workers
@@ -123,7 +134,7 @@ impl<J> Queue<J> {
 
     /// Removes and returns all idle instances, which must be woken because the container ends.
     pub(super) fn drain_idle(&mut self) -> Vec<Waker> {
-        self.idle.drain(..).map(|(_, waker)| waker).collect()
+        self.idle.drain(..).map(|offer| offer.waker).collect()
     }
 }
 
@@ -155,16 +166,26 @@ mod tests {
     fn an_idle_instance_is_woken_rather_than_another_started() {
         let mut queue = Queue::default();
         assign(&mut queue, 1);
-        assert_eq!(queue.take(7, Waker::noop()), None);
+        assert_eq!(queue.take(7, 0, Waker::noop()), None);
         assert_eq!(assign(&mut queue, 2), "woken");
-        assert_eq!(queue.take(7, Waker::noop()), Some(2));
+        assert_eq!(queue.take(7, 0, Waker::noop()), Some(2));
+    }
+
+    #[test]
+    fn an_urgent_request_shares_no_instance_with_another() {
+        let mut queue = Queue::default();
+        assign(&mut queue, 1);
+        queue.take(7, 1, Waker::noop());
+        assert_eq!(name(&queue.assign_first(2)), "start 2");
+        queue.take(7, 0, Waker::noop());
+        assert_eq!(name(&queue.assign_first(3)), "woken");
     }
 
     #[test]
     fn a_request_that_an_instance_declines_is_sent_to_another() {
         let mut queue = Queue::default();
         assign(&mut queue, 1);
-        queue.take(7, Waker::noop());
+        queue.take(7, 0, Waker::noop());
         assign(&mut queue, 2);
         assert_eq!(name(&queue.decline(7, 2)), "start 2");
     }

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use sampan_cri::{ContainerConfig, ContainerPort, ContainerRuntime as _};
+use sampan_cri::{ContainerConfig, ContainerPort, ContainerResources, ContainerRuntime as _};
 use sampan_images::Flavor;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
@@ -181,6 +181,20 @@ async fn a_udp_host_port_serves_more_clients_than_it_has_sockets_and_closes_with
         tokio::time::timeout(TEST_TIMEOUT, client.recv(&mut response)).await.unwrap().unwrap();
         assert_eq!(response, [number]);
     }
-    node.runtime.stop_container(&id, TEST_TIMEOUT).await.unwrap();
+
+    // A flood is dropped at the container's limit, and leaves no debt that the guest would have to wait for.
+    let limited = ContainerResources { cpu_limit_millis: Some(10), ..Default::default() };
+    node.runtime.update_resources(&id, limited).await.unwrap();
+    let used = async || Duration::from_nanos(node.runtime.container_stats(&id).await.unwrap().cpu_nanos);
+    let started = std::time::Instant::now();
+    let before = used().await;
+    let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    for _ in 0..50_000 {
+        client.send_to(b"flood", "127.0.0.1:18197").await.unwrap();
+    }
+    let spent = used().await - before;
+    assert!(spent <= started.elapsed() / 100 + Duration::from_millis(60), "{spent:?}");
+
+    node.runtime.stop_container(&id, Duration::ZERO).await.unwrap();
     UdpSocket::bind("127.0.0.1:18197").await.unwrap();
 }

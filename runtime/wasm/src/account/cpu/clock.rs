@@ -22,6 +22,7 @@ thread_local! {
 }
 
 /// The measurement of one piece of work, on one thread.
+#[derive(Clone, Copy)]
 pub(super) struct Stopwatch {
     pub started: Instant,
     /// The thread's CPU time at the start, as far as it is known.
@@ -38,6 +39,13 @@ impl Stopwatch {
         let cpu_time = read(started);
         charge_up_to(cpu_time.saturating_sub(nanos(READING_TTL)));
         Self { started, cpu_time }
+    }
+
+    /// For how long since the start the thread has not run.
+    #[inline(never)]
+    pub(super) fn time_off_cpu(&self) -> Duration {
+        let used = Duration::from_nanos(thread_cpu_time().saturating_sub(self.cpu_time));
+        self.started.elapsed().saturating_sub(used)
     }
 
     /// Returns the CPU time to charge, and the present time.
@@ -61,6 +69,10 @@ pub(super) fn nanos(duration: Duration) -> u64 {
 
 fn read(now: Instant) -> u64 {
     READ_AT.set(Some(now));
+    thread_cpu_time()
+}
+
+fn thread_cpu_time() -> u64 {
     nanos(Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default())
 }
 

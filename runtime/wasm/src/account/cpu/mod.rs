@@ -75,9 +75,9 @@ impl CpuAccount {
         self.scheduler.queue.lock().throttling(self.id)
     }
 
-    /// Whether some of a container's tasks wait for a turn.
-    pub(crate) fn has_waiting_tasks(&self) -> bool {
-        self.scheduler.queue.lock().has_waiting_tasks(self.id)
+    /// Whether a container is throttled, or some of its tasks wait for a turn.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.scheduler.queue.lock().is_contended(self.id, self.scheduler.now())
     }
 
     /// Does `work` at once, and charges its CPU time.
@@ -93,6 +93,14 @@ impl CpuAccount {
     pub(crate) async fn poll<F: Future>(self: Arc<Self>, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
         std::future::poll_fn(|cx| self.run(|| future.as_mut().poll(cx))).await
+    }
+
+    /// Runs a future in the container's turns. It is for work whose amount others decide: if that did not wait, it could use
+    /// up the whole limit, and the guest would never run.
+    pub(crate) async fn in_turns<F: Future>(self: Arc<Self>, future: F) -> F::Output {
+        let mut future = std::pin::pin!(future);
+        let mut task = CpuTask::new(&self, Priority::Normal);
+        std::future::poll_fn(|cx| task.poll(cx, |cx, _| future.as_mut().poll(cx))).await
     }
 
     /// Charges nanoseconds that were used outside of a turn.

@@ -18,6 +18,7 @@ thread_local! {
 
 #[derive(Clone, Copy)]
 struct Turn {
+    stopwatch: Stopwatch,
     ends: Instant,
     /// How long its task has waited for the CPU before this turn, in total.
     waited: Duration,
@@ -63,7 +64,7 @@ impl CpuTask {
         let stopwatch = Stopwatch::start();
         let ends = stopwatch.started + Duration::from_nanos(TIME_SLICE);
         let polled = {
-            TURN.set(Some(Turn { ends, waited: self.waited }));
+            TURN.set(Some(Turn { stopwatch, ends, waited: self.waited }));
             let _turn = TurnGuard;
             let _current = self.account.enter();
             poll(cx, ends)
@@ -94,7 +95,7 @@ impl CpuTask {
             self.ticket = Some((ticket, instant));
             return true;
         }
-        self.ticket = Some((queue.enqueue(*id, waker.clone(), now), instant));
+        self.ticket = Some((queue.enqueue(*id, self.priority(), waker.clone(), now), instant));
         drop(queue);
         scheduler.dispatch_when_idle();
         false
@@ -120,7 +121,7 @@ impl CpuTask {
         match waker {
             // Even on an idle node it waits, so that the thread polls for I/O between two full turns.
             Some(waker) if is_preempted => {
-                self.ticket = Some((queue.enqueue(*id, waker.clone(), now), instant))
+                self.ticket = Some((queue.enqueue(*id, Priority::Normal, waker.clone(), now), instant))
             }
             _ => next = queue.hand_over(now),
         }
@@ -164,7 +165,12 @@ pub(crate) async fn yield_if_due() {
 
 /// How long the calling task has waited for the CPU so far, because of a limit or of others' work.
 pub(crate) fn time_waited() -> Duration {
-    current_turn().map_or(Duration::ZERO, |turn| turn.waited)
+    let Some(turn) = current_turn() else { return Duration::ZERO };
+    if Instant::now() < turn.ends {
+        return turn.waited;
+    }
+    // The kernel may have held the thread back in this very turn.
+    turn.waited + turn.stopwatch.time_off_cpu()
 }
 
 /// A timeout that does not count the time for which the calling task waits for the CPU.
@@ -201,9 +207,20 @@ mod tests {
         for (end, yields) in
             [(Some(now), true), (Some(now + Duration::from_secs(3600)), false), (None, false)]
         {
-            TURN.set(end.map(|ends| Turn { ends, waited: Duration::ZERO }));
+            TURN.set(end.map(|ends| Turn { stopwatch: Stopwatch::start(), ends, waited: Duration::ZERO }));
             assert_eq!(yield_if_due().now_or_never().is_none(), yields);
         }
+    }
+
+    #[tokio::test]
+    async fn time_off_the_cpu_counts_as_a_wait_before_the_turn_has_ended() {
+        let account = CpuAccount::new(&Arc::new(Scheduler::new(1)), None);
+        let stalled = async {
+            std::thread::sleep(Duration::from_millis(100));
+            time_waited()
+        };
+        let waited = account.in_turns(stalled).await;
+        assert!(waited >= Duration::from_millis(90), "{waited:?}");
     }
 
     #[tokio::test]

@@ -247,7 +247,7 @@ impl InstanceAccount {
             return Ok(());
         }
         if fits_alone && self.is_handler() && handlers > 1 {
-            let is_reclaiming = shortage == Shortage::NodeMemory && self.account.node.reclaim_idle();
+            let is_reclaiming = self.account.reclaim_idle(shortage);
             // If all instances wait for each other, this one gives way.
             return if stalled < handlers || is_reclaiming { Ok(()) } else { Err(self.overloaded(shortage)) };
         }
@@ -318,7 +318,7 @@ impl InstanceAccount {
         self.overdrawn += (self.heap + added - before - removed).min(overdraft);
         let is_relieved = || {
             if has_siblings {
-                node.reclaim_idle()
+                self.account.reclaim_idle(shortage)
             } else {
                 self.account.reclaim_memory(shortage, 0) == ReclaimOutcome::InProgress
             }

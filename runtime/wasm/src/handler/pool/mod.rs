@@ -177,7 +177,7 @@ impl Pool {
             match job.priority {
                 Priority::Normal => queue.assign(job, self.settings.max_instances, self.settings.max_waiting),
                 // An instance that exists would wait for the CPU behind the others.
-                Priority::Urgent if self.container.account.cpu.has_waiting_tasks() => queue.start(job),
+                Priority::Urgent if self.container.account.cpu.is_contended() => queue.start(job),
                 Priority::Urgent => queue.assign_first(job),
             }
         };

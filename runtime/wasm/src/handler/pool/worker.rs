@@ -257,7 +257,7 @@ impl<'a> EventLoop<'a> {
                     Poll::Ready(None) | Poll::Pending => {}
                 }
                 if self.poll_can_accept(accessor, running.len(), cx) {
-                    next = self.pool.queue.lock().take(self.id, cx.waker());
+                    next = self.pool.queue.lock().take(self.id, running.len(), cx.waker());
                     self.offered = next.is_none();
                     if let Some(next) = &next {
                         if next.priority == Priority::Normal {

@@ -35,21 +35,21 @@ const BUSY_WINDOW: u64 = 200_000_000;
 const MIN_WEIGHT: u64 = 10;
 
 /// Whether work waits behind a container's other work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
-    /// It does.
-    Normal,
     /// It goes first, as a probe must: a container that is busy or throttled is not dead.
     Urgent,
+    /// It waits.
+    Normal,
 }
 
 /// Identifies a container or a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct GroupId(usize);
 
-/// Identifies one turn of a task, from when it is asked for. Later ones are greater.
+/// Identifies one turn of a task, from when it is asked for. A container's least one is granted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ticket(u64);
+pub(super) struct Ticket(Priority, u64);
 
 /// Where a container with waiting tasks is.
 #[derive(Clone, Copy, Debug)]
@@ -151,10 +151,13 @@ impl RunQueue {
         self.groups.get(id.0).is_some_and(|group| !group.waiting.is_empty())
     }
 
+    pub(super) fn is_contended(&self, id: GroupId, now: u64) -> bool {
+        self.has_waiting_tasks(id) || self.allowed_at(id, Priority::Normal) > now
+    }
+
     /// Begins a turn, unless the task must wait for one.
     pub(super) fn try_begin(&mut self, id: GroupId, priority: Priority, now: u64) -> Option<Ticket> {
-        let overdraft = if priority == Priority::Urgent { URGENT_TIME } else { 0 };
-        if self.allowed_at(id, overdraft) > now {
+        if self.allowed_at(id, priority) > now {
             return None;
         }
         // What a limit allows goes to the tasks that have waited for it.
@@ -171,14 +174,14 @@ impl RunQueue {
             }
             self.advance_to(id);
         }
-        let ticket = self.next_ticket();
+        let ticket = self.next_ticket(priority);
         self.occupy_core(id, ticket, now);
         Some(ticket)
     }
 
     /// Makes a task wait. It is woken when its turn has begun.
-    pub(super) fn enqueue(&mut self, id: GroupId, waker: Waker, now: u64) -> Ticket {
-        let ticket = self.next_ticket();
+    pub(super) fn enqueue(&mut self, id: GroupId, priority: Priority, waker: Waker, now: u64) -> Ticket {
+        let ticket = self.next_ticket(priority);
         if let Some(group) = self.groups.get_mut(id.0) {
             group.waiting.insert(ticket, waker);
         }
@@ -246,7 +249,7 @@ impl RunQueue {
         self.release_throttled(now);
         loop {
             let &(_, id) = self.ready.first()?;
-            if self.allowed_at(id, 0) <= now {
+            if self.first_allowed_at(id) <= now {
                 return Some(id);
             }
             // Another container of its pod has used up their limit.
@@ -308,7 +311,7 @@ impl RunQueue {
 
     /// Brings a container's entry among the ready or the throttled ones up to date.
     fn reposition(&mut self, id: GroupId, now: u64) {
-        let allowed_at = self.allowed_at(id, 0);
+        let allowed_at = self.first_allowed_at(id);
         let Some(group) = self.groups.get_mut(id.0) else { return };
         match group.position.take() {
             Some(Position::Ready(time)) => _ = self.ready.remove(&(time, id)),
@@ -331,8 +334,15 @@ impl RunQueue {
         self.groups.get(id.0).is_some_and(|group| group.eligible_at > self.virtual_time)
     }
 
-    /// When the limits of a container and of its pod let it run.
-    fn allowed_at(&self, id: GroupId, overdraft: u64) -> u64 {
+    /// When the limits let the first waiting task of a container run.
+    fn first_allowed_at(&self, id: GroupId) -> u64 {
+        let first = self.groups.get(id.0).and_then(|group| group.waiting.first_key_value());
+        self.allowed_at(id, first.map_or(Priority::Normal, |(Ticket(priority, _), _)| *priority))
+    }
+
+    /// When the limits of a container and of its pod let a task run.
+    fn allowed_at(&self, id: GroupId, priority: Priority) -> u64 {
+        let overdraft = if priority == Priority::Urgent { URGENT_TIME } else { 0 };
         let of = |group: &Group| group.limit.allows_at(overdraft);
         self.groups.get(id.0).map_or(0, of).max(self.pod(id).map_or(0, of))
     }
@@ -357,8 +367,8 @@ impl RunQueue {
         self.groups.get_mut(pod.0)
     }
 
-    fn next_ticket(&mut self) -> Ticket {
+    fn next_ticket(&mut self, priority: Priority) -> Ticket {
         self.last_ticket += 1;
-        Ticket(self.last_ticket)
+        Ticket(priority, self.last_ticket)
     }
 }

@@ -48,7 +48,7 @@ impl Machine {
     }
 
     fn enqueue(&mut self, task: Task) {
-        let ticket = self.queue.enqueue(task.container, Waker::noop().clone(), self.now);
+        let ticket = self.queue.enqueue(task.container, Priority::Normal, Waker::noop().clone(), self.now);
         self.waiting.insert(ticket, Task { ticket: Some(ticket), ..task });
     }
 
@@ -179,6 +179,17 @@ fn an_urgent_task_runs_in_a_throttled_container_up_to_a_debt() {
     let ticket = queue.try_begin(id, Priority::Urgent, 0).unwrap();
     queue.end(id, ticket, URGENT_TIME, 0);
     assert!(queue.try_begin(id, Priority::Urgent, 0).is_none());
+
+    // It then waits only for the debt beyond that, and not behind earlier tasks.
+    let normal = queue.enqueue(id, Priority::Normal, Waker::noop().clone(), 0);
+    let urgent = queue.enqueue(id, Priority::Urgent, Waker::noop().clone(), 0);
+    let repaid = 2 * TIME_SLICE * 100;
+    assert!(queue.dispatch(repaid - 1).is_none());
+    assert!(queue.dispatch(repaid).is_some());
+    assert!(queue.waker_mut(id, urgent).is_none());
+    queue.end(id, urgent, 0, repaid);
+    assert!(queue.dispatch(repaid).is_none());
+    assert!(queue.waker_mut(id, normal).is_some());
 }
 
 #[test]
@@ -186,7 +197,7 @@ fn a_turn_that_does_not_end_gives_up_its_core() {
     let mut queue = RunQueue::new(1);
     let id = queue.add(None);
     queue.try_begin(id, Priority::Normal, 0).unwrap();
-    queue.enqueue(id, Waker::noop().clone(), 0);
+    queue.enqueue(id, Priority::Normal, Waker::noop().clone(), 0);
     assert!(queue.dispatch(0).is_none());
     assert_eq!(queue.next_dispatch(0), Some(Duration::from_nanos(MAX_PAUSE)));
     assert!(queue.dispatch(TURN_TIMEOUT).is_some());
