@@ -343,3 +343,29 @@ fn seconds(value: &[u8]) -> u64 {
 fn ended() -> StorageError {
     StorageError::Unavailable { why: "the watch of the leases ended".to_owned() }
 }
+
+#[cfg(test)]
+mod tests {
+    use sampan_store::MemoryStore;
+
+    use super::*;
+    use crate::view::Standalone;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_ends_its_whole_time_after_the_last_renewal() {
+        let lessor = Lessor::new(Arc::new(MemoryStore::new()), Arc::new(Standalone));
+        let running = lessor.clone();
+        tokio::spawn(async move { running.run(CancellationToken::new()).await });
+        let lease = LeaseId(7);
+        lessor.grant(lease, 10).await.unwrap();
+        for _ in 0..5 {
+            tokio::time::sleep(Duration::from_secs(9)).await;
+            assert_eq!(lessor.remaining(lease), Some(Duration::from_secs(1)));
+            assert_eq!(lessor.keep_alive(lease).await.unwrap(), Some(10));
+        }
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(lessor.granted_seconds(lease).await.unwrap(), Some(10));
+        tokio::time::sleep(2 * SLACK).await;
+        assert_eq!(lessor.keep_alive(lease).await.unwrap(), None);
+    }
+}

@@ -41,20 +41,23 @@ fn servers(cluster: &Cluster) -> RenewFrom {
 
 #[tokio::test]
 async fn a_node_renews_after_two_thirds_of_its_certificates_life() {
-    let cluster = cluster_with(short(6), |_| {}).await;
+    // With this lifetime, the renewer checks every second.
+    let cluster = cluster_with(short(24), |_| {}).await;
     let (machine, found) = cluster.node("n1").await;
     let first = found.certificates.clone();
-    let (renewer, seen) = renewer(found, servers(&cluster));
+    let (clock, time) =
+        tokio::sync::watch::channel(not_after(&first[0].pem).unwrap() - Duration::from_secs(9));
+    let (renewer, seen) = renewer_with_clock(found, servers(&cluster), move || *time.borrow());
     let stop = tokio_util::sync::CancellationToken::new();
     let task = tokio::spawn(renewer.run(stop.clone()));
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(seen.lock().is_empty());
+    clock.send_modify(|now| *now += Duration::from_secs(2));
     let begun = std::time::Instant::now();
     while seen.lock().is_empty() && begun.elapsed() < TEST_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // Not at once, and before the old one ended.
     let renewal = seen.lock().first().cloned().unwrap();
-    assert!(begun.elapsed() > Duration::from_secs(2), "{:?}", begun.elapsed());
-    assert!(Timestamp::now() < not_after(&first[0].pem).unwrap());
     stop.cancel();
     task.await.unwrap();
     let (role, identity) = &renewal.identities[0];
