@@ -32,6 +32,9 @@ def watch(client: harness.Client, kind: str, views: dict[str, View]) -> None:
             connection.request("GET", objects.url("", f"{kind}?watch=true&resourceVersion={version}"))
             for line in connection.getresponse():
                 event = json.loads(line)
+                if event["type"] == "ERROR":
+                    harness.failed(f"the watch of {kind}", event["object"]["message"])
+                    return
                 metadata = event["object"]["metadata"]
                 version = metadata["resourceVersion"]
                 if view := views.get(metadata["namespace"]):

@@ -24,7 +24,11 @@ KINDS = {
 CONTAINER_LISTS = ("initContainers", "containers", "ephemeralContainers")
 SELECTOR = {"app": "x"}
 # A pod of version N becomes ready with the step `touch: vN`.
-SERVER = {"containers": [{"run": "await v$V; serve", "readinessProbe": {"tcpSocket": {"port": 8080}}}]}
+SERVER = {
+    "containers": [{"run": "await v$V; serve", "readinessProbe": {"tcpSocket": {"port": 8080}}}],
+    # An update may delete it before its shell has set the trap, and a Linux container ignores the signal until then.
+    "terminationGracePeriodSeconds": 5,
+}
 
 
 def url(namespace: str, reference: str) -> str:

@@ -73,6 +73,8 @@ class Player:
                 time.sleep(argument)
             case "wait":
                 self.record(argument, 0)
+            case "event":
+                until(f"the event {argument!r}", lambda: self.view.has_event(argument), self.timeout)
             case "delete":
                 self.client.call("DELETE", objects.url(self.name, argument))
             case "patch":

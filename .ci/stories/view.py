@@ -1,5 +1,6 @@
 """What a user sees of a story, as lines without times, addresses or generated names."""
 
+import re
 import threading
 from collections import Counter, defaultdict
 from pathlib import Path
@@ -134,6 +135,13 @@ class View:
     def begin_step(self) -> None:
         with self.lock:
             self.fewest_serving = self.count_serving()
+
+    def has_event(self, pattern: str) -> bool:
+        """Whether an event matches, as "OBJECT REASON: MESSAGE"."""
+        with self.lock:
+            events = list(self.objects["Event"].values())
+        texts = [f"{event['involvedObject']['name']} {event['reason']}: {event['message']}" for event in events]
+        return any(re.search(pattern, text) for text in texts)
 
     def lines(self) -> list[str]:
         with self.lock:

@@ -90,8 +90,10 @@ termination-messages:
   - see: Failed
 
 out-of-memory:
-  - Pod: {name: container, restartPolicy: Never, containers: [{run: &grows "sleep 2; a=12345678; for i in $(seq 24); do a=$a$a; done", resources: {limits: {memory: 32Mi}}}]}
+  - Pod: {name: container, restartPolicy: Never, containers: [{run: &grows "await go; a=12345678; for i in $(seq 24); do a=$a$a; done", resources: {limits: {memory: 32Mi}}}]}
   - Pod: {name: pod, restartPolicy: Never, resources: {limits: {memory: 32Mi}}, containers: [{run: *grows}]}
+  - wait: running.*running
+  - touch: go
   - see: ended.*ended
 
 a-pending-pod-is-deleted:

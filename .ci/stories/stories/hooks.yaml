@@ -43,7 +43,7 @@ post-start-outlasts-the-container:
 post-start-hangs-at-the-deletion:
   - Pod: {containers: [{postStart: {run: "log hook; await never"}}]}
   - wait: hook.*idles
-  - delete: Pod/x?gracePeriodSeconds=30
+  - delete: Pod/x?gracePeriodSeconds=300
   - see: terminating|gone
     difference: Prompt deletions
     sampan: &gone
@@ -96,7 +96,7 @@ pre-stop-sleeps-beyond-the-containers-end:
   - Pod: {containers: [{run: "log starts; await go", preStop: {sleep: {seconds: 500}}}]}
   - see: ", Ready"
   - delete: Pod/x
-  - sleep: 3
+  - event: Killing
   - touch: go
   - see: terminating|gone
     difference: Prompt deletions
@@ -135,7 +135,7 @@ a-second-deletion-shortens-the-grace-period:
     sampan: {"Running, .*": "Failed, gone, not ContainersReady (PodFailed), not PodReadyToStartContainers, not Ready (PodFailed)", "c: .*": "c: ended 137 Error"}
 
 a-program-without-a-signal-handler:
-  - Pod: {terminationGracePeriodSeconds: 8, containers: [{run: "trap - TERM; idle"}]}
+  - Pod: {terminationGracePeriodSeconds: 30, containers: [{run: "trap - TERM; idle"}]}
   - see: ", Ready"
   - delete: Pod/x
   - see: gone

@@ -9,6 +9,7 @@ readiness-comes-and-goes:
 readiness-by-port-names:
   - Pod: {name: known, containers: [{run: serve, ports: [{name: web, containerPort: 8080}], readinessProbe: {tcpSocket: {port: web}}}]}
   - Pod: {name: unknown, containers: [{run: serve, readinessProbe: {httpGet: {port: web, path: /v1}}}]}
+  - event: unknown Unhealthy
   - see: ", Ready.*running.*running"
 
 readiness-in-the-wrong-protocol:
@@ -18,7 +19,7 @@ readiness-in-the-wrong-protocol:
   - see: running.*running.*running
 
 readiness-hangs:
-  - Pod: {containers: [{readinessProbe: {run: "[ ! -e /s/hang ] || exec sleep 60", timeoutSeconds: 3, failureThreshold: 2}}]}
+  - Pod: {containers: [{readinessProbe: {run: "[ ! -e /s/hang ] || exec sleep 600", timeoutSeconds: 20, failureThreshold: 1}}]}
   - see: ", Ready"
   - touch: hang
   - see: not Ready
@@ -26,6 +27,8 @@ readiness-hangs:
 readiness-below-its-thresholds:
   - Pod: {name: failures, containers: [{readinessProbe: {run: first, failureThreshold: 1000}}]}
   - Pod: {name: successes, containers: [{readinessProbe: {run: first a || first b, successThreshold: 3}}]}
+  - event: failures Unhealthy
+  - event: successes Unhealthy
   - see: ", Ready.*running.*running"
 
 probes-wait-for-their-delay:
@@ -44,6 +47,9 @@ probe-commands-are-missing:
   - Pod: {name: liveness, restartPolicy: Never, containers: [{livenessProbe: {exec: {command: [missing]}, failureThreshold: 1}}]}
   - Pod: {name: readiness, containers: [{readinessProbe: {exec: {command: [missing]}}}]}
   - Pod: {name: startup, restartPolicy: Never, containers: [{startupProbe: {exec: {command: [missing]}, failureThreshold: 1}}]}
+  - event: liveness Unhealthy
+  - event: readiness Unhealthy
+  - event: startup Unhealthy
   - see: idles
 
 readiness-begins-anew-after-a-restart:
@@ -75,8 +81,8 @@ liveness-restarts-a-job-that-exits-with-0:
   - see: Complete
 
 liveness-without-restarts:
-  - Pod: {name: exit-0, restartPolicy: Never, containers: [{run: "touch /tmp/dead; idle", livenessProbe: *alive}]}
-  - Pod: {name: exit-3, restartPolicy: Never, containers: [{run: "trap 'exit 3' TERM; touch /tmp/dead; idle", livenessProbe: *alive}]}
+  - Pod: {name: exit-0, restartPolicy: Never, containers: [{run: "mark idles; touch /tmp/dead; idle", livenessProbe: *alive}]}
+  - Pod: {name: exit-3, restartPolicy: Never, containers: [{run: "trap 'exit 3' TERM; mark idles; touch /tmp/dead; idle", livenessProbe: *alive}]}
   - see: ended.*ended
 
 liveness-has-its-own-grace-period:

@@ -35,7 +35,14 @@ a-variable-waits-for-its-key:
 
 variables-change-at-a-restart:
   - ConfigMap: {data: {A: old}}
-  - Deployment: {pod: &reads {containers: [{envFrom: [{configMapRef: {name: x}}], run: "log $A; first || idle; await go"}]}}
+  - Deployment:
+      pod: &reads
+        volumes: {v: {configMap: {name: x, optional: true}}}
+        containers:
+          - envFrom: [{configMapRef: {name: x}}]
+            mounts: {/v: v}
+            # The volume tells when the node knows of the change.
+            run: "log $A; first || idle; await go; while grep -qs old /v/A; do sleep 0.5; done"
   - see: ", Ready"
   - patch: {ConfigMap/x: {data: {A: new}}}
   - sleep: 8

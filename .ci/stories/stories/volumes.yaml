@@ -87,10 +87,13 @@ a-projected-volume-loses-a-source:
   - ConfigMap: {data: {a: map, both: map}}
   - Secret: {stringData: {both: secret}}
   - Pod:
-      volumes: {v: {projected: {sources: [{configMap: {name: x}}, {secret: {name: x}}]}}, w: {configMap: {name: x}}}
+      volumes:
+        v: {projected: {sources: [{configMap: {name: x}}, {secret: {name: x}}]}}
+        w: {configMap: {name: x}}
       containers: *two
   - see: a=map
   - delete: Secret/x
+  - event: FailedMount
   - see: a=map
   - patch: {ConfigMap/x: {data: {a: new}}}
   - see: a=new
@@ -222,4 +225,5 @@ relative-mount-paths:
 
 a-host-path-has-the-wrong-type:
   - Pod: {volumes: {v: {hostPath: {path: /run/stories, type: File}}}, containers: *reader}
+  - event: FailedMount
   - see: ContainerCreating
