@@ -3,6 +3,10 @@
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
+/// The hundredths that are added to a share before its fraction is cut off.
+const ROUND_DOWN: i64 = 0;
+const ROUND_UP: i64 = 99;
+
 /// The numbers of a deployment's spec, percentages worked out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limits {
@@ -18,6 +22,18 @@ pub(super) struct Limits {
 
 impl Limits {
     pub(super) fn of(deployment: &Deployment) -> Self {
+        Self::with_rounding(deployment, ROUND_DOWN)
+    }
+
+    /// The limits of an update in which an old pod must make room for a new one, unless the deployment forbids that with a
+    /// `maxUnavailable` of zero.
+    pub(super) fn making_room(deployment: &Deployment) -> Self {
+        let usual = Self::of(deployment);
+        if usual.unavailable > 0 { usual } else { Self::with_rounding(deployment, ROUND_UP) }
+    }
+
+    /// `rounding` is that of a percentage in `maxUnavailable`.
+    fn with_rounding(deployment: &Deployment, rounding: i64) -> Self {
         let spec = deployment.spec.as_ref();
         let replicas = spec.and_then(|spec| spec.replicas).unwrap_or(1);
         let strategy = spec.and_then(|spec: &DeploymentSpec| spec.strategy.as_ref());
@@ -25,8 +41,8 @@ impl Limits {
             return Self { replicas, surge: 0, unavailable: 0, rolling: false };
         }
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
-        let surge = share(rolling.and_then(|r| r.max_surge.as_ref()), replicas, 99);
-        let unavailable = share(rolling.and_then(|r| r.max_unavailable.as_ref()), replicas, 0);
+        let surge = share(rolling.and_then(|r| r.max_surge.as_ref()), replicas, ROUND_UP);
+        let unavailable = share(rolling.and_then(|r| r.max_unavailable.as_ref()), replicas, rounding);
         // Validation refuses two zeros; two small percentages may still come to that.
         let unavailable = if surge == 0 && unavailable == 0 { 1 } else { unavailable };
         Self { replicas, surge, unavailable: unavailable.min(replicas), rolling: true }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
 use sampan_clock::Reading;
 
 use super::limits::Limits;
@@ -94,6 +95,8 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
                 // The empty set starts the rollout's deadline, and gives `kubectl rollout undo` a revision to leave.
                 newest.get_or_insert_with(make);
             } else if limits.rolling {
+                let limits =
+                    if needs_room(&spec.template, &old) { Limits::making_room(deployment) } else { limits };
                 scale::roll(newest.get_or_insert_with(make), &mut old, &limits);
             } else if scale::stop(&mut old, &running, &limits) {
                 let newest = newest.get_or_insert_with(make);
@@ -112,6 +115,14 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
     plan.revision = revision.filter(|revision| held != Some(revision));
     plan.write = newest.into_iter().chain(old).filter(Set::is_changed).collect();
     plan
+}
+
+/// Whether the update only brings edited settings to pods beside which a new one may not fit. Kubernetes starts no such
+/// update, so nobody has had a reason to choose a strategy for it.
+fn needs_room(wanted: &PodTemplateSpec, old: &[Set]) -> bool {
+    let in_use = old.iter().filter(|set| set.replicas > 0);
+    let mut templates = in_use.filter_map(|set| set.original.as_ref()?.spec.as_ref()?.template.as_ref());
+    template::is_exclusive(wanted) && templates.all(|held| template::same_but_for_settings(held, wanted))
 }
 
 /// Old ReplicaSets beyond `revisionHistoryLimit`, once the deployment does not need them for a rollout.

@@ -14,6 +14,29 @@ pub(super) fn same(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     a.spec == b.spec && without_hash(a) == without_hash(b)
 }
 
+/// Whether two templates differ at most by the hashes of the settings that their pods read.
+pub(super) fn same_but_for_settings(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
+    let metadata = |template: &PodTemplateSpec| {
+        let mut metadata = without_hash(template);
+        metadata.annotations.get_or_insert_default().remove(sampan_kinds::pod_settings::HASH);
+        metadata
+    };
+    a.spec == b.spec && metadata(a) == metadata(b)
+}
+
+/// Whether its pods hold a host port or a device, which a node cannot give to a second pod.
+pub(super) fn is_exclusive(template: &PodTemplateSpec) -> bool {
+    let Some(spec) = &template.spec else { return false };
+    spec.containers.iter().chain(spec.init_containers.iter().flatten()).any(|container| {
+        let mut ports = container.ports.iter().flatten();
+        let has_host_port = ports.any(|port| port.host_port.is_some() || spec.host_network == Some(true));
+        let limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
+        // Only the names of extended resources have a domain.
+        let has_device = limits.is_some_and(|limits| limits.keys().any(|name| name.contains('/')));
+        has_host_port || has_device
+    })
+}
+
 fn without_hash(template: &PodTemplateSpec) -> ObjectMeta {
     let mut meta = template.metadata.clone().unwrap_or_default();
     let mut labels = meta.labels.take().unwrap_or_default();

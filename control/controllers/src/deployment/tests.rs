@@ -158,6 +158,36 @@ fn of_two_sets_with_the_same_template_the_one_in_use_stays() {
 }
 
 #[test]
+fn only_for_edited_settings_a_pod_with_a_host_port_or_a_device_makes_room() {
+    let port = json!({"name": "c", "ports": [{"containerPort": 1883, "hostPort": 1883}]});
+    let device = json!({"name": "c", "resources": {"limits": {"sampan.dev/serial": "1"}}});
+    let plain =
+        json!({"name": "c", "ports": [{"containerPort": 1883}], "resources": {"limits": {"cpu": "1"}}});
+    for (container, replicas, unavailable, new_image, left) in [
+        (&port, 1, json!("25%"), "v1", 0),
+        (&device, 3, json!("25%"), "v1", 2),
+        (&port, 5, json!("25%"), "v1", 4),
+        (&port, 1, json!(0), "v1", 1),
+        (&port, 1, json!("25%"), "v2", 1),
+        (&plain, 1, json!("25%"), "v1", 1),
+    ] {
+        let mut world = World::new(json!({
+            "replicas": replicas,
+            "strategy": {"rollingUpdate": {"maxUnavailable": unavailable}},
+            "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [container]}},
+        }));
+        world.set_image("v1");
+        world.settle("", |_| {});
+        world.set_image(new_image);
+        let annotations = [(sampan_kinds::pod_settings::HASH.to_owned(), "sub-paths=1".to_owned())];
+        world.spec().template.metadata.get_or_insert_default().annotations = Some(annotations.into());
+        // No new pod becomes available.
+        world.settle(new_image, |_| {});
+        assert_eq!(world.sizes()[0], left, "{container} {replicas} {unavailable} {new_image}");
+    }
+}
+
+#[test]
 fn a_rolling_update_keeps_to_its_limits() {
     for (replicas, surge, unavailable, most, least) in [
         (3, json!("25%"), json!("25%"), 4, 3),
