@@ -19,7 +19,7 @@ fn map(data: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": data})
 }
 
-/// Manager, operation and subresource of each entry.
+/// Manager, operation and subresource of each entry, by name. The server's order depends on timestamps in whole seconds.
 fn managers(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"].as_array();
     let text = |entry: &Value, name: &str| entry[name].as_str().unwrap_or_default().to_owned();
@@ -27,7 +27,15 @@ fn managers(object: &Value) -> Vec<String> {
         let words = [text(entry, "manager"), text(entry, "operation"), text(entry, "subresource")];
         words.join(" ").trim_end().to_owned()
     };
-    entries.into_iter().flatten().map(shown).collect()
+    let mut all: Vec<String> = entries.into_iter().flatten().map(shown).collect();
+    all.sort();
+    all
+}
+
+/// The fields that a manager owns.
+fn fields_of<'a>(object: &'a Value, manager: &str) -> &'a Value {
+    let entries = object["metadata"]["managedFields"].as_array().unwrap();
+    &entries.iter().find(|entry| entry["manager"] == manager).unwrap()["fieldsV1"]
 }
 
 fn deployment(replicas: u32) -> Value {
@@ -72,7 +80,7 @@ async fn conflicts_are_refused_with_causes_and_can_be_forced() {
     );
     let forced = apply(&cluster, &path, "fieldManager=m&force=true", &deployment(2)).await.expect(200);
     assert_eq!((&forced["spec"]["replicas"], &forced["metadata"]["generation"]), (&json!(2), &json!(2)));
-    assert_eq!(managers(&forced), ["m Apply", "kubectl-create Update"]);
+    assert_eq!(managers(&forced), ["kubectl-create Update", "m Apply"]);
 
     let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"},
         "spec": {"replicas": 3}});
@@ -85,10 +93,7 @@ async fn conflicts_are_refused_with_causes_and_can_be_forced() {
         "spec": {"replicas": 9}, "status": {"replicas": 3, "conditions": [{"type": "Available", "status": "True"}]}});
     let told = apply(&cluster, &format!("{path}/status"), "fieldManager=c", &status).await.expect(200);
     assert_eq!((&told["spec"]["replicas"], &told["status"]["replicas"]), (&json!(3), &json!(3)));
-    // Managers are sorted by their timestamps in whole seconds, so their order here depends on the time.
-    let mut all = managers(&told);
-    all.sort();
-    assert_eq!(all, ["c Apply status", "kubectl-create Update", "m Apply", "s Apply scale"]);
+    assert_eq!(managers(&told), ["c Apply status", "kubectl-create Update", "m Apply", "s Apply scale"]);
 }
 
 #[tokio::test]
@@ -163,14 +168,14 @@ async fn what_the_cluster_makes_for_itself_is_tracked_from_the_first_apply_on() 
     let config =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "labels": {"x": "y"}}});
     let applied = apply(&cluster, &path, "fieldManager=m", &config).await.expect(200);
-    assert_eq!(managers(&applied), ["m Apply", "before-first-apply Update"]);
+    assert_eq!(managers(&applied), ["before-first-apply Update", "m Apply"]);
     let changed = controllers.patch(&path, "merge-patch", &json!({"data": {"a": "2"}})).await.expect(200);
     assert_eq!(
         managers(&changed),
-        ["m Apply", "before-first-apply Update", "kube-controller-manager Update"]
+        ["before-first-apply Update", "kube-controller-manager Update", "m Apply"]
     );
     let of_controllers = json!({"f:data": {"f:a": {}}});
-    assert_eq!(changed["metadata"]["managedFields"][2]["fieldsV1"], of_controllers);
+    assert_eq!(*fields_of(&changed, "kube-controller-manager"), of_controllers);
 }
 
 #[tokio::test]
@@ -218,8 +223,5 @@ async fn custom_objects_merge_as_their_definition_says() {
         less["spec"],
         json!({"hosts": ["x", "y"], "rules": [{"id": "2", "to": "q"}], "color": "blue"})
     );
-    assert_eq!(
-        less["metadata"]["managedFields"][0]["fieldsV1"],
-        json!({"f:spec": {"f:hosts": {"v:\"x\"": {}}}})
-    );
+    assert_eq!(*fields_of(&less, "one"), json!({"f:spec": {"f:hosts": {"v:\"x\"": {}}}}));
 }
