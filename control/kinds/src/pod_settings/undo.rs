@@ -31,7 +31,8 @@ pub fn record_change(workload: &mut Value, old: &Value, pods: &[Value], now: Tim
     let mut baseline = load(workload, BASELINE);
     let is_rolled_out = pods.iter().all(|pod| hashes(pod) == old_hashes);
     let recorded = baseline.get(CHANGED).and_then(|since| time::parse(since));
-    let since = recorded.filter(|_| !is_rolled_out).unwrap_or(now);
+    // The old pods of an unfinished rollout may have read any edit since its start.
+    let since = if is_rolled_out { now } else { recorded.unwrap_or(now) };
     let has_read_edit = pods.iter().any(|pod| hashes(pod) == new_hashes && has_started_after(pod, since));
 
     baseline.insert(CHANGED.to_owned(), time::format_seconds(since));
