@@ -1,7 +1,7 @@
 //! A container runtime whose containers do what their command says:
 //! `run`, `exit CODE`, `print TEXT CODE`, `stubborn`, `cannot-start`, `say TEXT CODE`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -31,6 +31,8 @@ pub struct FakeSandbox {
 struct State {
     sandboxes: BTreeMap<SandboxId, FakeSandbox>,
     containers: BTreeMap<ContainerId, FakeContainer>,
+    /// Containers whose end is not reported yet.
+    ending: BTreeSet<ContainerId>,
     made: u64,
 }
 
@@ -312,6 +314,14 @@ impl ContainerRuntime for FakeRuntime {
                 Ok(code)
             }
             ["exit", code] => Ok(code.parse().unwrap()),
+            // The container's program succeeds during the command, and the runtime notices that a moment later.
+            ["outlived"] => {
+                if self.state.lock().ending.insert(id.clone()) {
+                    return Ok(137);
+                }
+                self.end(id, 0, "Completed");
+                Err(RuntimeError::Start { why: "the container is not running".into() })
+            }
             _ => std::future::pending().await,
         }
     }

@@ -200,7 +200,7 @@ impl Inner {
                 RunMode::Command(pre) => tokio::select! {
                     ended = command::call(&container, linked.host.clone(), pre, &launch, streams) => match ended {
                         // The container is ending, and has removed the files that the command needs.
-                        Termination::Trap(..) if linked.program().is_none() => Termination::Killed,
+                        ended if ended.code() != 0 && linked.program().is_none() => Termination::Killed,
                         ended => ended,
                     },
                     () = container.ended.cancelled() => Termination::Killed,

@@ -11,6 +11,8 @@ use crate::context::Context;
 
 /// How much of a command's output a message contains, in bytes.
 const MAX_OUTPUT_BYTES: usize = 10 << 10;
+/// The exit code of a command that was killed.
+const KILLED: i32 = 137;
 
 pub(super) async fn run(
     context: &Context,
@@ -26,7 +28,14 @@ pub(super) async fn run(
     let command: Vec<String> =
         action.command.iter().flatten().map(|word| crate::env::expand(word, lookup)).collect();
     let shown = command.join(" ");
-    match context.config.runtime.exec_sync(target.id, command, limit).await {
+    let runtime = &context.config.runtime;
+    let mut result = runtime.exec_sync(target.id, command.clone(), limit).await;
+    if result.as_ref().is_ok_and(|ended| ended.code == KILLED) {
+        // A container that ends kills its commands, and the runtime reports their end first. Counted as a failure, that
+        // would run a Job again that has just succeeded. In such a container a second command cannot start.
+        result = runtime.exec_sync(target.id, command, limit).await;
+    }
+    match result {
         Ok(ended) if ended.code == 0 => ProbeResult::Success,
         Ok(ended) => {
             let output = ended.output.get(..MAX_OUTPUT_BYTES).unwrap_or(&ended.output);
