@@ -168,10 +168,15 @@ impl Cluster {
 
     /// Waits until the process has printed a text; returns its whole output.
     pub(crate) async fn said(&self, text: &str) -> String {
+        self.said_after("", text).await
+    }
+
+    /// The same for a text that comes after `earlier`.
+    pub(crate) async fn said_after(&self, earlier: &str, text: &str) -> String {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let output = std::fs::read_to_string(self.output()).unwrap_or_default();
-            if output.contains(text) {
+            if output.split_once(earlier).is_some_and(|(_, later)| later.contains(text)) {
                 return output;
             }
             assert!(Instant::now() < deadline, "{text:?} was not said: {output}\n{}", self.errors());

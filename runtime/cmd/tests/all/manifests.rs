@@ -223,7 +223,8 @@ async fn a_changed_setting_reaches_the_pods_of_every_kind_of_workload_also_broke
     let cluster = Cluster::start_with(&["--watch", file.to_str().unwrap()]).await;
     cluster.said("statefulset.apps/statefulset is not ready").await;
     write("mended");
-    cluster.said("Everything runs.").await;
+    // On a busy machine, the broken pods may have seemed to work before they got the processor.
+    cluster.said_after("configmap/words configured", "Everything runs.").await;
     // The first start after a back-off would have the new value too, but only in the same pod.
     let pods = kube::Api::<k8s_openapi::api::core::v1::Pod>::default_namespaced(cluster.client().await);
     let mut pods = pods.list(&Default::default()).await.unwrap().items;
