@@ -72,6 +72,8 @@ await_jobs() {
       echo "FAILED: $title (exit code $status)"
       failed_jobs+=("$title")
       { say "the end of the failures of $title"; failures "$job_logs/$id"; } >>"$job_logs/failures"
+      awk -v job="$title" '/^FAILED|^test [^ ]+ \.\.\. FAILED/ && ++count <= 3 { print job ": " substr($0, 1, 200) }' \
+        "$job_logs/$id" >>"$job_logs/failed-names"
       continue
     fi
     # A job is another process, whose `not_checked` cannot add to this one's list.
@@ -122,7 +124,7 @@ finish_jobs() {
   printf '%s\n' "${job_times[@]}" | sort -rn
   if [ "${#failed_jobs[@]}" != 0 ]; then
     # Whoever sees only the end of the output then knows the causes too.
-    cat "$job_logs/failures"
+    cat "$job_logs/failures" "$job_logs/failed-names"
     say "FAILED: ${failed_jobs[*]}"
     exit 1
   fi
