@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sampan_client::EventType;
 
 use super::new_job;
-use super::plan::{Observed, plan, started};
+use super::plan::{Observed, is_future, plan, started};
 use crate::job;
 use crate::pod_control::reference;
 use crate::stand_in::Scene;
@@ -22,9 +22,10 @@ pub(crate) fn time_of(cron_job: &CronJob, job: &str) -> Option<Timestamp> {
 }
 
 /// Notes a run that the node has seen, though the servers' status may not have told it yet.
-pub(crate) fn note_started(cron_job: &mut CronJob, time: Option<Timestamp>) {
+pub(crate) fn note_started(cron_job: &mut CronJob, time: Option<Timestamp>, now: Timestamp) {
     let last = &mut cron_job.status.get_or_insert_default().last_schedule_time;
-    *last = last.take().max(time.map(Time));
+    let past = time.filter(|time| !is_future(*time, now));
+    *last = last.take().max(past.map(Time));
 }
 
 /// Carries out one plan of each Job, and then one of the CronJob.

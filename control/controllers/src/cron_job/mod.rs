@@ -33,6 +33,7 @@ use crate::stand_in::StandIns;
 use crate::{ControllerError, api_message, is_namespace_terminating};
 use plan::{NODE_OFFLINE, Observed, Plan, plan, started};
 
+pub use plan::is_future;
 pub(crate) use plan::{SCHEDULED, is_scheduled};
 
 /// How many cron jobs are worked on at the same time.

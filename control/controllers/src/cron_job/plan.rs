@@ -27,8 +27,8 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// More missed times than this at once are worth an event.
 const MANY_MISSED: usize = 100;
 
-/// After a smaller jump back, times whose jobs have run are not repeated; cron(8) has the same limit.
-const MAX_BACKWARD_JUMP: SignedDuration = SignedDuration::from_hours(3);
+/// How far correct clocks may differ.
+const MAX_SKEW: SignedDuration = SignedDuration::from_secs(60);
 
 /// After a smaller jump forward, one job makes up for the times between, as after a machine was off.
 const MAX_FORWARD_JUMP: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -108,26 +108,24 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
     plan
 }
 
-/// The order of past events. Those with a date in the future are from before the clock was set back, and so the oldest.
-fn order(time: Option<&Time>, now: Timestamp) -> Option<(bool, Timestamp)> {
-    time.map(|time| (time.0.duration_since(now) < MAX_BACKWARD_JUMP, time.0))
+/// Whether a past event was dated by a clock that was ahead of this one.
+pub fn is_future(time: Timestamp, now: Timestamp) -> bool {
+    time.duration_since(now) > MAX_SKEW
 }
 
-/// The time after which the schedule continues.
+/// The order of past events. Those with a date in the future are from before the clock was set back, and so the oldest.
+fn order(time: Option<&Time>, now: Timestamp) -> Option<(bool, Timestamp)> {
+    time.map(|time| (!is_future(time.0, now), time.0))
+}
+
+/// The time after which the schedule continues. Nobody knows whether a clock that went back was wrong before or is wrong
+/// now, so the schedule goes on. The nodes' records keep its runs from being repeated.
 fn continues_after(last: Timestamp, clock: &Reading) -> Timestamp {
     let corrected = clock.correct(last);
-    // A clock that is not set yet has nothing to say about a real date: the jobs wait for it.
-    let waits = is_set(last) && !is_set(clock.now());
     // An imported CronJob may really have run before this software was built.
     let is_imported = (EARLIEST_PLAUSIBLE_TIME..BUILT).contains(&last) && clock.offset().is_zero();
-    if waits
-        || is_imported
-        || (-MAX_BACKWARD_JUMP..MAX_FORWARD_JUMP).contains(&corrected.duration_since(last))
-    {
-        last
-    } else {
-        corrected
-    }
+    let is_plausible = corrected.duration_since(last) < MAX_FORWARD_JUMP && !is_future(last, clock.now());
+    if is_imported || is_plausible { last } else { corrected }
 }
 
 /// Notes which jobs run, and when one last succeeded.
@@ -205,6 +203,11 @@ fn start(observed: &Observed<'_>, spec: &CronJobSpec, status: &mut CronJobStatus
         }
     };
     let last = status.last_schedule_time.as_ref().or(cron_job.metadata.creation_timestamp.as_ref());
+    if last.is_some_and(|last| is_set(last.0)) && !is_set(now) {
+        // A clock that is not set yet has nothing to say about a real date.
+        plan.again = Some(CLOCK_CHECK_INTERVAL);
+        return plan.event(true, "ClockNotSet", "Not starting jobs because the clock is not set");
+    }
     let last = last.map_or(now, |time| continues_after(time.0, clock));
     let allowed = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
     let earliest =

@@ -123,6 +123,9 @@ fn no_job_runs_for_the_years_that_a_clock_jumps_and_none_waits_for_them() {
         ("2027-02-28T20:00", "2027-02-28T20:00", "2027-03-01T12:10", Some("2027-03-01T12:00")),
         ("2027-02-28T20:00", "1970-01-01T00:10", "1970-01-01T00:10", None),
         ("2027-03-01T12:00", "2027-03-01T12:00", "2027-03-01T11:10", None),
+        // The clock had local time.
+        ("2027-03-01T14:00", "2027-03-01T14:00", "2027-03-01T12:10", Some("2027-03-01T13:00")),
+        ("2027-03-01T14:00", "2027-03-01T12:10", "2027-03-01T12:10", Some("2027-03-01T13:00")),
     ] {
         let hourly = cron_job(json!({}), json!({"lastScheduleTime": time(last)}));
         let mut timeline = sampan_clock::Timeline::new(time(before), Duration::ZERO);

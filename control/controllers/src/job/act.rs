@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::Controller;
 use super::plan::{Create, IndexedPod, Plan};
 use super::pod::{FAILURES, FINALIZER, IGNORED_FAILURES, INDEX, is_held};
+use super::run::attempt;
 use crate::ControllerError;
 use crate::ownership::controller_reference;
 use crate::pod_control::{PodControl, Refused};
@@ -156,11 +157,13 @@ pub(super) fn new_pod(job: &Job, template: &PodTemplateSpec) -> Pod {
     let meta = template.metadata.clone().unwrap_or_default();
     let mut finalizers = meta.finalizers.unwrap_or_default();
     finalizers.push(FINALIZER.to_owned());
+    let mut annotations = meta.annotations.unwrap_or_default();
+    annotations.insert(sampan_runs::ANNOTATION.to_owned(), attempt(job, None).annotation());
     Pod {
         metadata: ObjectMeta {
             generate_name: Some(format!("{}-", job.metadata.name.as_deref().unwrap_or_default())),
             labels: meta.labels,
-            annotations: meta.annotations,
+            annotations: Some(annotations),
             finalizers: Some(finalizers),
             owner_references: Some(vec![controller_reference(job)]),
             ..Default::default()
@@ -195,6 +198,8 @@ pub(super) fn for_part(job: &Job, pod: &Pod, part: IndexedPod) -> Pod {
     };
     insert(&mut pod.metadata.labels, INDEX, part.index);
     insert(&mut pod.metadata.annotations, INDEX, part.index);
+    let annotations = pod.metadata.annotations.get_or_insert_default();
+    annotations.insert(sampan_runs::ANNOTATION.to_owned(), attempt(job, Some(part.index)).annotation());
     if let Some(failures) = part.failures {
         insert(&mut pod.metadata.annotations, FAILURES, failures.counted);
         if failures.ignored > 0 {

@@ -11,6 +11,7 @@ mod deadline;
 mod plan;
 mod pod;
 mod policy;
+mod run;
 mod tally;
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,7 @@ use sampan_client::CachedPod;
 use sampan_clock::Reading;
 
 use super::pod::{Failures, ended_at, index, is_held, is_terminating, pause, replaces_only_ended};
+use super::run::awaits_record;
 use super::tally::Tally;
 use super::verdict::{self, Verdict};
 use crate::pods::{self, Readiness};
@@ -104,7 +105,9 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
     let Some(spec) = &job.spec else { return Plan::default() };
     let mut status = job.status.clone().unwrap_or_default();
     if let Some(ended) = verdict::ended(&status) {
-        return plan_finished(spec, clock.correct(ended), pods, now);
+        // Whoever has applied the job must see its outcome first.
+        let ttl = if awaits_record(job) { None } else { spec.ttl_seconds_after_finished };
+        return plan_finished(ttl, clock.correct(ended), pods, now);
     }
     let mut plan = Plan::default();
     let suspended = spec.suspend == Some(true);
@@ -166,9 +169,9 @@ fn finish(
 }
 
 /// Plans for a job that has ended: it keeps no pods, and is deleted after its time to live.
-fn plan_finished(spec: &JobSpec, ended: Timestamp, pods: Vec<Arc<CachedPod>>, now: Timestamp) -> Plan {
+fn plan_finished(ttl: Option<i32>, ended: Timestamp, pods: Vec<Arc<CachedPod>>, now: Timestamp) -> Plan {
     let release = pods.into_iter().filter(|pod| is_held(pod)).collect();
-    let lifetime = spec.ttl_seconds_after_finished.map(|seconds| SignedDuration::from_secs(seconds.into()));
+    let lifetime = ttl.map(|seconds| SignedDuration::from_secs(seconds.into()));
     let rest = lifetime.map(|lifetime| lifetime - now.duration_since(ended));
     let remove = rest.is_some_and(|rest| !rest.is_positive());
     let again = rest.and_then(|rest| Duration::try_from(rest).ok()).filter(|_| !remove);

@@ -316,6 +316,30 @@ fn a_job_that_has_ended_goes_after_its_time() {
 }
 
 #[test]
+fn an_applied_job_outlasts_its_time_until_its_outcome_is_recorded() {
+    let mut world = World::new(json!({"completions": 1, "ttlSecondsAfterFinished": 0}));
+    world.job.metadata.annotations = Some([(sampan_runs::ANNOTATION.into(), "{}".into())].into());
+    world.settle();
+    world.end(0, |_| true);
+    world.settle();
+    assert!(!world.step().remove);
+    world.job.metadata.annotations.as_mut().unwrap().insert(sampan_runs::RECORDED.into(), "true".into());
+    assert!(world.step().remove);
+}
+
+#[test]
+fn a_job_fails_at_once_if_a_node_refuses_its_run_for_good() {
+    for reason in sampan_runs::Refusal::FINAL {
+        let mut world = World::new(json!({"completions": 1}));
+        world.settle();
+        world.end(1, |_| true);
+        world.pods[0].status = serde_json::from_value(json!({"phase": "Failed", "reason": reason})).unwrap();
+        world.settle();
+        assert_eq!((world.end_of_job(), world.made), (end("Failed", reason), 1));
+    }
+}
+
+#[test]
 fn a_jump_of_the_clock_neither_fails_nor_deletes_a_job() {
     use std::time::Duration;
     let right: Timestamp = "2027-03-01T12:00:00Z".parse().unwrap();

@@ -8,6 +8,7 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use sampan_client::CachedPod;
 use sampan_clock::Reading;
+use sampan_runs::Refusal;
 
 use super::plan::PendingEvent;
 use super::pod::{ended_at, has_failed};
@@ -74,7 +75,8 @@ pub(super) fn find(
         None => tally.succeeded > 0,
     };
     let is_complete = enough && active == 0;
-    failed_by_policy(job, pods)
+    refused_by_node(pods)
+        .or_else(|| failed_by_policy(job, pods))
         .or_else(|| exhausted(spec, pods, tally))
         .or_else(|| {
             let late = deadline(spec, status, clock).is_some_and(|rest| rest.is_zero());
@@ -97,6 +99,16 @@ pub(super) fn find(
 fn have_ended_in_time(spec: &JobSpec, status: &JobStatus, pods: &[Arc<CachedPod>]) -> bool {
     let (Some(limit), Some(begun)) = (spec.active_deadline_seconds, &status.start_time) else { return true };
     pods.iter().all(|pod| ended_at(pod).is_some_and(|end| end.duration_since(begun.0).as_secs() <= limit))
+}
+
+/// A node that knows the run better would refuse each further pod too.
+fn refused_by_node(pods: &[Arc<CachedPod>]) -> Option<Verdict> {
+    pods.iter().find_map(|pod| {
+        let reason = pod.status.as_ref()?.reason.as_deref()?;
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        let message = format!("The node has not started pod {name}; the pod's message says why");
+        Refusal::FINAL.contains(&reason).then(|| Verdict::failed(reason, message))
+    })
 }
 
 fn failed_by_policy(job: &Job, pods: &[Arc<CachedPod>]) -> Option<Verdict> {

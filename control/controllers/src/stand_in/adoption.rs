@@ -26,7 +26,7 @@ use crate::{cron_job, daemon_set, job, pods, replicas, stateful_set};
 /// The most Jobs and pods that one report may add.
 const MAX_JOBS: usize = 64;
 const MAX_PODS: usize = 256;
-/// How far a node's clock may be ahead. Its runs for such times are not repeated when the times come.
+/// How far a node's clock may be ahead for its Jobs to be adopted.
 const MAX_CLOCK_LEAD: SignedDuration = SignedDuration::from_hours(3);
 /// The length of the random end of a generated name.
 const SUFFIX_LENGTH: usize = 5;
@@ -130,7 +130,10 @@ impl Observed<'_> {
             let has_pods = own.any(|pod| {
                 self.report.has(pod.metadata.uid.as_ref()) || node_of(pod).is_some_and(|other| other != node)
             });
-            if !is_known && !has_pods && !job::alone::has_ended(held) {
+            // If both Jobs of a run have reached the node, it has started the pods of only one.
+            let is_namesake = |one: &&Job| one.metadata.name == held.metadata.name;
+            let has_lost = reported_jobs.iter().filter(is_namesake).any(|one| self.has_started(one));
+            if !is_known && (has_lost || !has_pods) && !job::alone::has_ended(held) {
                 plan.remove_jobs.push(Arc::clone(held));
             }
         }
@@ -158,8 +161,19 @@ impl Observed<'_> {
         let last = |one: &CronJob| one.status.as_ref()?.last_schedule_time.as_ref().map(|time| time.0);
         // If a run of the servers is removed, they decide again about its time.
         let decides_again = !plan.remove_jobs.is_empty();
-        plan.last_schedule =
-            last(reported).filter(is_plausible).filter(|time| decides_again || Some(*time) > last(schedule));
+        // A time in the future would stop the schedule until then. The node's record keeps its run from being repeated.
+        let past = last(reported).filter(|time| !cron_job::is_future(*time, self.now));
+        plan.last_schedule = past.filter(|time| decides_again || Some(*time) > last(schedule));
+    }
+
+    /// Whether the node has started a container of one of its Jobs.
+    fn has_started(&self, job: &Job) -> bool {
+        let own = self.report.pods.iter().filter(|pod| is_controlled_by(&pod.metadata, &job.metadata));
+        let statuses = own.filter_map(|pod| pod.status.as_ref());
+        let mut containers = statuses.flat_map(|status| {
+            status.container_statuses.iter().chain(&status.init_container_statuses).flatten()
+        });
+        containers.any(|container| container.container_id.is_some())
     }
 
     fn adopt_job_statuses(&self, plan: &mut Plan) {

@@ -151,7 +151,7 @@ pub fn decide(share: &Share, divergence: Option<Divergence>, situation: Situatio
     match &mut divergence.share.workload {
         Workload::Job(one) if is_first => job::alone::recount(one, &mut scene),
         Workload::CronJob(schedule, jobs) => {
-            cron_job::alone::note_started(schedule, last_started);
+            cron_job::alone::note_started(schedule, last_started, scene.clock.now());
             if is_first {
                 jobs.iter_mut().for_each(|one| job::alone::recount(one, &mut scene));
             }

@@ -45,6 +45,7 @@ mod share;
 mod tests;
 mod workload;
 
+pub use crate::cron_job::is_future;
 pub(crate) use controller::run;
 pub use decide::{Decision, Divergence, Situation, decide};
 pub use delegation::{Delegation, DelegationSpec, DelegationStatus, WorkloadRef};

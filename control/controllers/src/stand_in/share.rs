@@ -1,6 +1,6 @@
 //! A workload as the servers have it, and the share that a node gets of it. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{
@@ -212,8 +212,12 @@ impl Live {
 
 fn job_share(one: &Job) -> Job {
     let mut metadata = essential(&one.metadata);
-    let scheduled = one.metadata.annotations.as_ref().and_then(|all| all.get_key_value(cron_job::SCHEDULED));
-    metadata.annotations = scheduled.map(|(key, value)| BTreeMap::from([(key.clone(), value.clone())]));
+    // These say which run it is, and how its attempts are counted.
+    let identity = [cron_job::SCHEDULED, sampan_runs::ANNOTATION, sampan_runs::RECORDED];
+    let mut annotations = one.metadata.annotations.clone().unwrap_or_default();
+    annotations.retain(|key, _| identity.contains(&key.as_str()));
+    metadata.annotations = (!annotations.is_empty()).then_some(annotations);
+    metadata.generation = one.metadata.generation;
     Job { metadata, spec: one.spec.clone().map(job::alone::portable_spec), status: job::alone::sums(one) }
 }
 

@@ -264,6 +264,18 @@ fn a_run_is_adopted_with_its_time_and_never_repeated() {
 }
 
 #[test]
+fn a_time_from_a_clock_that_was_ahead_stops_no_schedule() {
+    let given = Given::cron_job();
+    let decision = given.decide(Vec::new(), Some(Timestamp::now() + SignedDuration::from_hours(2)));
+    let due = given.share.workload.scheduled_time(&decision.pods[0].metadata).unwrap();
+
+    let report = &Report::new(decision.divergence.share.clone(), &decision.pods);
+    let (delegation, live, now) = (&given.delegation, &given.live, due - SignedDuration::from_mins(10));
+    let plan = adoption::plan(&adoption::Observed { delegation, report, live, pods: &[], now });
+    assert_eq!((plan.create_jobs.len(), plan.last_schedule), (1, None));
+}
+
+#[test]
 fn a_run_waits_while_its_node_is_under_pressure() {
     let mut given = Given::cron_job();
     given.node.status = typed(json!({"conditions": [{"type": "DiskPressure", "status": "True"}]}));

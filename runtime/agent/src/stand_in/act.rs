@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use sampan_api::meta::ObjectMeta;
 use sampan_apiserver::PodDeletion;
 use sampan_clock::Clock;
-use sampan_controllers::stand_in::{Decision, Delegation, Notice, Share, Situation, decide};
+use sampan_controllers::stand_in::{Decision, Delegation, Notice, Share, Situation, decide, is_future};
 use sampan_util::backoff::Backoff;
 use serde_json::json;
 use tokio::time::Instant;
@@ -223,7 +223,8 @@ impl StandIn {
         let clock = clock.read();
         let noted = records::last_started(mirror, name);
         let seen = pods.iter().filter_map(|pod| share.workload.scheduled_time(&pod.metadata));
-        let last_started = seen.chain(noted).max();
+        // A time in the future is from a clock that was ahead, and gives way to any other.
+        let last_started = seen.chain(noted).max_by_key(|time| (!is_future(*time, clock.now()), *time));
         if last_started != noted {
             records::set_last_started(mirror, name, last_started);
         }
