@@ -67,6 +67,11 @@ pub enum Task {
         /// The directory.
         path: String,
     },
+    /// Asks whether a copy has been put back, which a restored database may have forgotten.
+    Recall {
+        /// The name of the copy.
+        copy: String,
+    },
     /// Removes a copy with all its directories.
     Discard {
         /// The name of the copy.
@@ -91,6 +96,8 @@ pub enum Outcome {
     Busy(Vec<PodName>),
     /// The copy is in place, and the earlier data is at this path.
     Replaced(String),
+    /// The copy has been put back earlier.
+    PutBack,
     /// The node does not have the copy.
     NoCopy,
     /// The directory has data, and the task was not allowed to replace it.

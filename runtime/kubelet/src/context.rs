@@ -19,6 +19,7 @@ use crate::pod::admission::NodeView;
 use crate::pod::ledger::Ledger;
 use crate::pod::resources::Amounts;
 use crate::pod::spec;
+use crate::runs::RunRecords;
 use crate::status::StatusManager;
 use crate::volumes::Volumes;
 
@@ -59,6 +60,8 @@ pub struct Context {
     pub ledger: Mutex<Ledger>,
     /// Containers that ended only because the node was shut down.
     pub interrupted: HashSet<ContainerId>,
+    /// The record of runs.
+    pub runs: Arc<RunRecords>,
     /// The addresses that pods had before the agent started, by UID.
     pub former_addresses: Mutex<HashMap<String, Vec<IpAddr>>>,
     /// The IDs of the images that were pulled for pods' successors, by the UIDs of those pods. They count as in use.

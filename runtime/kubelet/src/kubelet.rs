@@ -27,6 +27,7 @@ use crate::orphans::Leftovers;
 use crate::paths::Paths;
 use crate::pod::admission::NodeView;
 use crate::pod::{ledger, resources, spec};
+use crate::runs::RunRecords;
 use crate::static_pods::controller::StaticPodController;
 use crate::status::StatusManager;
 use crate::volumes::Volumes;
@@ -121,6 +122,7 @@ impl Kubelet {
             data_plan: Mutex::default(),
             ledger: Mutex::default(),
             interrupted,
+            runs: Arc::new(RunRecords::open(&paths)),
             former_addresses: Mutex::new(former),
             next_images: Mutex::default(),
             paths,
@@ -261,7 +263,7 @@ impl Kubelet {
         sampan_util::spawn(background.clone().run_until_cancelled_owned(async move {
             if reader.synced().await {
                 manager.mirrors_complete();
-                manager.release_unused_devices();
+                manager.release_unknown_pods();
             }
             // The node's own copy may lack its newest pods. Without their records, it would start them a second time.
             let link = manager.context().config.link.as_ref();

@@ -26,6 +26,7 @@ pub mod objects;
 pub mod orphans;
 pub mod paths;
 pub mod pod;
+pub mod runs;
 pub mod server;
 pub mod services;
 pub mod standby;

@@ -26,14 +26,14 @@ use sampan_client::EventType;
 use sampan_cri::ContainerStatus;
 use tokio::sync::{Semaphore, watch};
 
-use crate::act::{record, remove};
+use crate::act::{record, remove, run};
 use crate::claim_usage::Measurements;
 use crate::context::Context;
 use crate::env::ReferencedNames;
 use crate::orphans::Leftovers;
 use crate::pod::event::Event;
 use crate::pod::state::{Drain, PodState, Record, Removal, Verdict};
-use crate::pod::{admission, health, plan, resize, spec, status};
+use crate::pod::{admission, health, phase, plan, resize, spec, status};
 use crate::server::counters::NodeCounters;
 use crate::server::rates::Rates;
 use crate::timers::Timers;
@@ -163,7 +163,10 @@ impl Manager {
         if state.settled {
             self.release_former_address(&uid);
         } else {
-            verdict = self.admit(&resize::allocated(&pod, &state.allocation), known);
+            if !known {
+                verdict = run::recall(&self.context, &pod);
+            }
+            verdict = verdict.or_else(|| self.admit(&resize::allocated(&pod, &state.allocation), known));
             let references = ReferencedNames::of_pod(&pod);
             if pod.annotations().contains_key(sampan_kinds::pod_settings::HASH) {
                 self.context.objects.invalidate(spec::namespace(&pod), &references);
@@ -202,10 +205,13 @@ impl Manager {
         None
     }
 
-    /// Frees the devices of unknown pods that do not run. An offline node must not keep them until a server lists its pods.
-    pub fn release_unused_devices(&self) {
+    /// Frees the devices and ends the attempts of unknown pods that do not run. An offline node must not keep them until a
+    /// server lists its pods.
+    pub fn release_unknown_pods(&self) {
         let running = self.found.lock().running_pods();
-        self.context.devices.release(|uid| !running.contains(uid) && self.slots.get(uid).is_none());
+        let is_lost = |uid: &str| !running.contains(uid) && self.slots.get(uid).is_none();
+        self.context.devices.release(is_lost);
+        self.context.runs.lose(&is_lost);
     }
 
     /// A server has listed the pods: removes sandboxes and directories of pods that are not in it.
@@ -224,6 +230,7 @@ impl Manager {
                 crate::act::sandbox::remove(&context, &sandbox).await;
             }
             context.devices.release(|uid| manager.slots.get(uid).is_none());
+            context.runs.lose(&|uid| manager.slots.get(uid).is_none());
             leftovers.remove(&known).await;
         });
     }
@@ -323,6 +330,7 @@ impl Manager {
             let plan = plan(&pod, &mut inner.state, now);
             debug_assert_eq!(inner.state.validate(), Ok(()));
             self.timers.set(&slot.uid, plan.wake);
+            self.record_end_of_attempt(&pod, &inner.state);
             self.report(slot, &mut inner, now);
             self.publish_summary(slot, &inner);
             // Containers get the allocated resources, not those that were requested since.
@@ -348,6 +356,18 @@ impl Manager {
                 self.context.record_event(pod, Some(name), event.type_, &event.reason, event.message);
             }
         }
+    }
+
+    /// Records how the pod's attempt at its run has ended, as soon as that is certain.
+    fn record_end_of_attempt(&self, pod: &Pod, state: &PodState) {
+        let runs = &self.context.runs;
+        if !runs.is_open(spec::uid(pod)) {
+            return;
+        }
+        let Some(end) = phase::end_of_attempt(pod, state) else { return };
+        runs.end(spec::uid(pod), end);
+        let runs = Arc::clone(runs);
+        sampan_util::spawn(async move { run::save(&runs).await });
     }
 
     /// Passes the status to the status manager if it changed.
@@ -397,6 +417,8 @@ impl Manager {
 
     /// Removes everything of a pod, then sends the event for that.
     async fn remove_pod(self: Arc<Self>, slot: Arc<Slot>, pod: Arc<Pod>) {
+        // From here on, only the record of runs knows the pod's outcome.
+        run::save(&self.context.runs).await;
         let (records, sandboxes) = slot.runtime_objects();
         remove::pod(&self.context, &pod, &records, &sandboxes).await;
         self.handle_event(&slot, Event::Removed);

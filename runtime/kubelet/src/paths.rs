@@ -128,6 +128,11 @@ impl Paths {
         self.data.join("interrupted.json")
     }
 
+    /// The directory with the record of runs.
+    pub fn runs(&self) -> PathBuf {
+        self.data.join("runs")
+    }
+
     /// The node's devices and the containers that hold them.
     pub fn devices(&self) -> PathBuf {
         self.data.join("devices.json")

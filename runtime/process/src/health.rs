@@ -233,6 +233,8 @@ async fn status(SocketState { settings, health, supervisor }: &SocketState) -> S
     status.warnings = kept::findings(&settings.data_dir, kept::Outcome::Lost);
     status.is_damaged = !status.warnings.is_empty();
     status.warnings.extend(kept::findings(&settings.data_dir, kept::Outcome::Repaired));
+    let clock = sampan_kubelet::node::conditions::unset_clock(k8s_openapi::jiff::Timestamp::now());
+    status.warnings.extend(clock.map(|condition| condition.message.into_owned()));
     if let Some(problem) = health.liveness().problem() {
         // The other checks might get stuck too.
         status.problems.push(problem);

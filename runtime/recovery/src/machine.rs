@@ -220,6 +220,12 @@ impl<'a> Plan<'a> {
 }
 
 impl Staged {
+    /// Whether the data of a claim goes back in time.
+    #[must_use]
+    pub fn has_claims(&self) -> bool {
+        self.directories.iter().any(|(part, ..)| matches!(part, Part::Claim(_)))
+    }
+
     /// Moves the directories to their places. Returns sentences about what was restored, and what not. Blocks.
     ///
     /// # Errors

@@ -193,6 +193,12 @@ pub const CHECKED: &[Row] = &[
         loss: None,
     },
     Row {
+        patterns: &["kubelet/runs/*"],
+        check: "a checksum",
+        repair: Some("it is dropped, and no longer keeps its runs from being repeated after a restore"),
+        loss: None,
+    },
+    Row {
         patterns: &["runtime/messages/**"],
         check: "a checksum",
         repair: Some("a session's record is written again"),

@@ -13,6 +13,7 @@ pub mod probe;
 pub mod record;
 pub mod remove;
 pub mod resize;
+pub mod run;
 pub mod runtime_class;
 pub mod sandbox;
 pub mod stand_in;

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::container_config::{self, Request};
 use super::hook::HookError;
 use super::probe::Target;
-use super::{hook, record, resize, stand_in};
+use super::{hook, record, resize, run, stand_in};
 use crate::context::Context;
 use crate::pod::event::StartOutcome;
 use crate::pod::spec;
@@ -79,6 +79,12 @@ pub async fn start(
         Ok(config) => config,
         Err(error) => return fail(context, start, FailureKind::Config, chain(&error), None),
     };
+    // This comes last, so that a pod which never gets its image does not count as an attempt.
+    match cancel.run_until_cancelled(run::admit(context, start.pod)).await {
+        Some(Ok(())) => {}
+        Some(Err(verdict)) => return StartOutcome::Refused(verdict),
+        None => return StartOutcome::Cancelled,
+    }
     let runtime = &context.config.runtime;
     resize::resize_pod(context, start.pod, &start.sandbox.id).await;
     let Some(created) =

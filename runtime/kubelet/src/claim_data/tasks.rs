@@ -32,6 +32,8 @@ impl ClaimData {
             Task::FinishUpload { copy } => self.finish_upload(copy),
             Task::Close { copy, path } => self.close(copy, &self.place(path)?),
             Task::Replace { copy, path } => self.replace(copy, &self.place(path)?),
+            Task::Recall { copy } if self.manager.context().runs.was_put_back(copy) => Ok(Outcome::PutBack),
+            Task::Recall { .. } => Ok(Outcome::Done),
             Task::Discard { copy } => {
                 self.drop_upload(copy);
                 self.discard(copy)
@@ -143,6 +145,10 @@ impl ClaimData {
             other => return Ok(other),
         }
         let kept = self.beside(data::REPLACED, copy, directory)?;
+        // This comes first: a record of work that the data lacks would be a false success.
+        let runs = &self.manager.context().runs;
+        runs.put_back(copy);
+        runs.save();
         let swapped = sampan_archive::replace(&self.beside(data::COPIES, copy, directory)?, directory, &kept);
         self.reopen(directory);
         swapped?;

@@ -99,6 +99,13 @@ pub fn read_only(directory: &Path) -> Condition {
     Condition { type_: "ReadonlyFilesystem", is_true: true, reason: "FilesystemIsReadOnly", message }
 }
 
+/// The condition for a clock that shows this time; `None` if it is set.
+pub fn unset_clock(now: Timestamp) -> Option<Condition> {
+    let message = "the clock is not set, so this machine starts no runs of CronJobs by itself".into();
+    let condition = Condition { type_: "ClockUnset", is_true: true, reason: "ClockIsNotSet", message };
+    (!sampan_clock::is_set(now)).then_some(condition)
+}
+
 /// The condition for damaged files that could not be repaired; `None` without any.
 pub fn data_damaged(findings: &[String]) -> Option<Condition> {
     let (first, others) = findings.split_first()?;

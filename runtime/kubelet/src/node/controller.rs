@@ -285,6 +285,7 @@ impl NodeController {
         }
         let damage = config.damage.as_ref().map(|findings| findings()).unwrap_or_default();
         observed.splice(0..0, conditions::data_damaged(&damage));
+        observed.splice(0..0, conditions::unset_clock(Timestamp::now()));
         observed.splice(0..0, self.context.data_plan.lock().condition.clone());
         if let Some(problem) = config.stall.as_ref().and_then(|stall| stall()) {
             // The calls below might wait for what is stuck. A patch leaves the rest of the status as it is.

@@ -36,6 +36,8 @@ pub enum StartOutcome {
         /// The container's record, if the runtime created it.
         record: Option<Box<Record>>,
     },
+    /// The record of runs ends the pod.
+    Refused(Verdict),
     /// The start was cancelled.
     Cancelled,
 }
@@ -234,6 +236,9 @@ impl PodState {
         history.op = None;
         match result {
             StartOutcome::Cancelled => {}
+            StartOutcome::Refused(verdict) => {
+                self.verdict.get_or_insert(verdict);
+            }
             StartOutcome::Succeeded(record) => {
                 history.failure = None;
                 history.pull = Default::default();

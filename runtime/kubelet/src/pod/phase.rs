@@ -1,6 +1,7 @@
 //! A pod's phase. It is final only when the plan will start no container again, so it never goes back from there. Pure.
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use sampan_runs::End;
 
 use super::plan::wants_restart;
 use super::restart::{Policy, container_policy};
@@ -19,6 +20,24 @@ pub fn phase(pod: &Pod, state: &PodState) -> &'static str {
         .filter(|(role, _)| *role == Role::Init)
         .all(|(_, init)| state.newest(&init.name).is_some_and(|record| record.has_succeeded()));
     if all_begun && is_initialized { "Running" } else { "Pending" }
+}
+
+/// How the pod's attempt at a run has ended. A pod that is stopped has failed, whatever its program answers.
+pub fn end_of_attempt(pod: &Pod, state: &PodState) -> Option<End> {
+    if state.halting.is_some() {
+        // The node's next run knows which exits its shutdown has caused.
+        return None;
+    }
+    let is_success = if state.settled {
+        spec::reported_phase(pod) == "Succeeded"
+    } else if state.completed {
+        spec::main_containers(pod).all(|container| has_succeeded(pod, state, container))
+    } else if state.is_ending() || spec::is_deleted(pod) {
+        false
+    } else {
+        return None;
+    };
+    Some(if is_success { End::Succeeded } else { End::Failed })
 }
 
 /// Whether no container of the pod runs, or will run again.

@@ -320,7 +320,7 @@ pub struct Volumes {
     pub resync_at: Option<Timestamp>,
 }
 
-/// The kubelet's decision that a pod has failed.
+/// The kubelet's decision that a pod has failed, or that its run has succeeded without it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     /// One CamelCase word, for `status.reason`.

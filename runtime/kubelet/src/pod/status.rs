@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{HostIP, Pod, PodIP, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use sampan_runs::Refusal;
 
 use super::spec::{self, Role};
 use super::state::{PodState, Sandbox};
@@ -30,8 +31,9 @@ pub fn status(
         ..Default::default()
     };
     if let Some(verdict) = state.verdict.as_ref().filter(|verdict| verdict.rejected) {
+        let phase = if verdict.reason == Refusal::SUCCEEDED { "Succeeded" } else { "Failed" };
         return PodStatus {
-            phase: Some("Failed".into()),
+            phase: Some(phase.into()),
             reason: Some(verdict.reason.clone()),
             message: Some(verdict.message.clone()),
             host_ip: None,

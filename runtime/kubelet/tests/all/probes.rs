@@ -169,12 +169,16 @@ async fn a_probe_that_is_killed_counts_only_if_its_container_goes_on() {
     let node = TestNode::start().await;
     for (name, command) in [("ends", json!(["outlived"])), ("goes-on", json!(["exit", "137"]))] {
         let probe = json!({ "exec": { "command": command }, "periodSeconds": 1, "failureThreshold": 1 });
-        let container = json!({ "name": "a", "image": "there:1", "command": ["run"], "livenessProbe": probe });
+        let container =
+            json!({ "name": "a", "image": "there:1", "command": ["run"], "livenessProbe": probe });
         node.pod(name, json!({ "restartPolicy": "OnFailure", "containers": [container] }));
     }
     let ended = node.phase("ends", "Succeeded").await;
     assert_eq!(ended["status"]["containerStatuses"][0]["restartCount"], 0);
-    assert_eq!(node.event("goes-on", "Killing").await, "Container a failed liveness probe, will be restarted");
+    assert_eq!(
+        node.event("goes-on", "Killing").await,
+        "Container a failed liveness probe, will be restarted"
+    );
 }
 
 #[tokio::test]

@@ -281,6 +281,8 @@ async fn restore(
             staged = Some(staging.with_context(failed)?);
             machine.announce_data(&survey).with_context(failed)?;
         }
+        let restarted = machine.restart_runs(&survey, staged.as_ref());
+        restarted.with_context(|| "failed to begin the record of runs anew".to_owned())?;
         let rebuilt = store::rebuild(&data_dir, &mut one.contents().await?, &one.text).await?;
         Ok((staged, rebuilt))
     };
