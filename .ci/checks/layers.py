@@ -23,9 +23,9 @@ PATH = re.compile(r"(?<![\w:])\w+(?:::\w+)+")
 # The crates outside the tables of layers whose modules form no cycle.
 ACYCLIC = ["runtime/agent"]
 # The headings of the tables of layers.
-LAYER_TABLES = ["### The layers of the WebAssembly host", "### The layers of the command"]
+LAYER_TABLES = ["### The layers of the WebAssembly host", "### The layers of Releases", "### The layers of the command"]
 # The crates in which a new module must be given its place in a table, or it could import anything.
-FULLY_LAYERED = ["runtime/wasm"]
+FULLY_LAYERED = ["runtime/wasm", "runtime/releases"]
 
 # The path of a module or an item within its crate.
 RustPath = tuple[str, ...]

@@ -2,10 +2,10 @@
 //! can be used for the same objects.
 
 mod cause;
+mod job;
 mod once;
 mod owned;
 mod target;
-mod ttl;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -26,7 +26,6 @@ pub(crate) use self::owned::belongs_to_cluster;
 pub use self::owned::{changed_keys, has_generated_keys};
 pub use self::target::Target;
 use self::target::escape;
-pub use self::ttl::{has_ttl, remove_ttl};
 use crate::prune::{KEPT, KEPT_REASON};
 
 /// kubectl's annotation with the object that was applied last.

@@ -21,8 +21,7 @@ mod sources;
 use serde_json::Value;
 
 pub use apply::{
-    Applier, ApplyError, DryRun, LAST_APPLIED, Outcome, Target, changed_keys, has_generated_keys, has_ttl,
-    remove_ttl, warning,
+    Applier, ApplyError, DryRun, LAST_APPLIED, Outcome, Target, changed_keys, has_generated_keys, warning,
 };
 pub use directory::{DIRECTORY, DirectorySync};
 pub use documents::{Location, Manifest, ManifestError, read_one, without_empty_documents};

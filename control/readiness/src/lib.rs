@@ -2,6 +2,7 @@
 //!
 //! A verdict describes one moment. A container without a probe is ready as soon as it runs, also between two crashes, so
 //! a caller that waits for success must see the verdict hold for [`SETTLE`] or longer, with no change of [`restarts`].
+//! A [`trial::Trial`] does that.
 
 mod fields;
 pub mod ingresses;
@@ -12,6 +13,7 @@ pub mod service;
 mod template;
 #[cfg(test)]
 mod tests;
+pub mod trial;
 mod verdict;
 mod workload;
 

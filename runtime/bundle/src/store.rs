@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A bundle appears by one rename and disappears with its table, so after a crash it is whole or absent. Several processes may use a
-//! store. Everything but [`Store::fetch`] blocks.
+//! store. Everything but [`Store::fetch`] and [`Store::copy`] blocks.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fs::{self, File};
@@ -18,11 +18,12 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use sampan_images::{Digest, Library, durable};
 use sampan_util::{bounded, kept};
 use serde_json::Value;
 
-use crate::contents::{LIST, SIGNATURE, Signed};
+use crate::contents::{LIST, LONGEST_LIST, SIGNATURE, Signed};
 use crate::{
     BundleError, Contents, Entry, FormatError, IMAGES, MANIFESTS, Offer, PublicKey, Rendered, Variables,
     archive,
@@ -188,6 +189,46 @@ impl Store {
             Ok(bundle)
         })
         .await
+    }
+
+    /// The table of the bundle with this digest, if the store has it. It has that digest itself.
+    #[must_use]
+    pub fn table(&self, digest: &Digest) -> PathBuf {
+        self.directory.join(BUNDLES).join(digest.hex()).join(LIST)
+    }
+
+    /// Adds a bundle from another store of the cluster, which has verified its signature; the copy has none. `download`
+    /// writes the file with a digest to a path, and checks it. After an interruption, the next call continues.
+    pub async fn copy<E: From<BundleError>>(
+        &self,
+        digest: &Digest,
+        download: &(dyn Fn(Digest, PathBuf) -> BoxFuture<'static, Result<(), E>> + Send + Sync),
+    ) -> Result<Bundle, E> {
+        let store = self.clone();
+        let lock = blocking(move || Ok(store.lock_shared()?)).await?;
+        download(*digest, self.blob(digest)).await?;
+        let (store, table) = (self.clone(), self.blob(digest));
+        let (signed, missing) = blocking(move || {
+            let list = bounded::read_file(&table, LONGEST_LIST)?;
+            let signed = Signed { contents: Contents::parse(&list)?, list, signature: Vec::new() };
+            let missing: Vec<Digest> =
+                store.missing(&signed.contents)?.iter().map(|(_, entry)| entry.digest).collect();
+            sampan_util::file::replace_concurrently(&store.pending(&signed.contents), &signed.list)?;
+            Ok((signed, missing))
+        })
+        .await?;
+        for file in missing {
+            download(file, self.blob(&file)).await?;
+        }
+        let store = self.clone();
+        let assembled = blocking(move || {
+            let _lock = lock;
+            let bundle = store.assemble(&signed)?;
+            durable::remove(&store.pending(&signed.contents))?;
+            durable::remove(&store.blob(&bundle.digest))?;
+            Ok(bundle)
+        });
+        Ok(assembled.await?)
     }
 
     /// Removes all other bundles, and the files that neither these nor a recent unfinished download need. It does

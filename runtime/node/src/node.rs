@@ -236,7 +236,7 @@ async fn start_kubelet(
     let readiness = kubelet.readiness();
     let ready_pods =
         move || Some(readiness.pods()?.into_iter().filter(|pod| pod.is_ready).map(|pod| pod.uid).collect());
-    let releases = releases.merge(sampan_releases::confirm::node_route(ready_pods));
+    let releases = releases.merge(sampan_releases::confirm_route(ready_pods));
     let releases = releases.merge(sampan_releases::probe_route(kubelet.is_pod()));
     let guard = guard.map(|guard| {
         guard.set_claims(settings.name.clone(), kubelet.claim_data());

@@ -33,7 +33,7 @@ impl WasmParts {
         let installer = Installer { data_dir, eviction, wasm, images, load_linux, servers };
         installer
             .routes(move || runtime.update_holders())
-            .merge(sampan_releases::restore::node_route(versions_file(settings)))
+            .merge(sampan_releases::stamp_route(versions_file(settings)))
     }
 }
 

@@ -178,7 +178,7 @@ impl Restore<'_> {
         let restored = async {
             self.upload(&node, Cursor::new(reader, survey), saved).await?;
             // The pods that are stopped next say nothing about their release.
-            let suspended = sampan_releases::confirm::suspend_probations(self.client.clone(), true).await;
+            let suspended = sampan_releases::restart::suspend_probations(self.client.clone(), true).await;
             suspended.map_err(std::io::Error::other)?;
             self.replace(&node, &place).await
         };

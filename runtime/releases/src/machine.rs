@@ -1,19 +1,19 @@
 //! What releases use of the machine that they run on: its store of bundles, its images, and its settings.
 
-use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
 
-use sampan_bundle::{Bundle, Digest, Store};
+use sampan_bundle::{Bundle, Store};
 use sampan_images::{Libraries, Registry};
+use sampan_util::{bounded, file};
 use tokio::task::JoinError;
 
-use crate::api;
-use crate::package::{Package, PackageError};
+use crate::model::package::{Package, PackageError};
 
 /// The store of bundles in a data directory.
 #[must_use]
 pub fn store(data_dir: &Path) -> Store {
-    Store::new(&data_dir.join("runtime/bundles")).with_reserve(crate::installer::recorded_reserve(data_dir))
+    Store::new(&data_dir.join("runtime/bundles")).with_reserve(recorded_reserve(data_dir))
 }
 
 /// A server.
@@ -56,17 +56,24 @@ pub(crate) async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await
 }
 
-/// The bundles that the Releases run or may go back to, each with the name of its Release.
-///
-/// # Errors
-/// When the Releases cannot be read.
-pub async fn needed_bundles(client: &kube::Client) -> Result<BTreeSet<(String, Digest)>, kube::Error> {
-    let mut needed = BTreeSet::new();
-    for object in api::releases(client).list(&kube::api::ListParams::default()).await? {
-        let status = api::status_of(&object.data).unwrap_or_default();
-        let stored = status.bundles().filter(|bundle| bundle.refusal.is_none());
-        let digests = stored.filter_map(|bundle| bundle.digest.parse().ok());
-        needed.extend(digests.map(|digest| (object.metadata.name.clone().unwrap_or_default(), digest)));
+/// The file in which a node tells `sampan bundle apply` and the store of bundles how many bytes must stay free.
+pub(crate) fn reserve_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("runtime/releases/disk-reserve")
+}
+
+/// The bytes that must stay free on the data directory's disk, by what its node has last recorded.
+pub(crate) fn recorded_reserve(data_dir: &Path) -> u64 {
+    bounded::read_small_string(reserve_file(data_dir))
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or_default()
+}
+
+/// Replaces a file if it has other content.
+pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+    if bounded::read_small(path).is_ok_and(|present| present == content) {
+        return Ok(());
     }
-    Ok(needed)
+    path.parent().map_or(Ok(()), file::make_private_dir)?;
+    file::replace_private(path, content)
 }

@@ -261,11 +261,11 @@ async fn a_save_removes_a_secrets_key_and_the_stuck_job_of_a_cron_job_and_repeat
     write("a: x, b: z", "missing");
     let cluster = Cluster::start_with(&["--watch", file.to_str().unwrap()]).await;
     cluster.said("cronjob.batch/tick is not ready: its Job tick-").await;
-    // This comes after the Job's end, and after the look at which it would get its time to live.
+    // This comes after the Job's end, and after the look at which it could begin to delete itself.
     cluster.said("Failed: cronjob.batch/tick.").await;
     let client = cluster.client().await;
     let job = Api::<Job>::default_namespaced(client.clone()).get("once").await.unwrap();
-    assert_eq!(job.spec.unwrap().ttl_seconds_after_finished, None);
+    assert_eq!(job.metadata.deletion_timestamp, None);
     write("a: x", "sampan/toolbox");
     let said = cluster.said("cronjob.batch/tick configured").await;
     assert!(said.contains("job.batch/once unchanged"), "{said}");
@@ -317,7 +317,15 @@ async fn a_job_that_fails_after_everything_has_run_stays_failed_when_it_deletes_
     let jobs = Api::<Job>::default_namespaced(cluster.client().await);
     let resume = Patch::Merge(serde_json::json!({"spec": {"suspend": false}}));
     jobs.patch("later", &PatchParams::default(), &resume).await.unwrap();
-    let said = cluster.said("job.batch/later failed: it was deleted").await;
+    cluster.said("job.batch/later failed: ").await;
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while jobs.get_opt("later").await.unwrap().is_some() {
+        assert!(Instant::now() < deadline, "the Job does not delete itself");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    // This is the time for several looks at the missing Job.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let said = cluster.said("Failed: job.batch/later.").await;
     assert_eq!(said.matches("Everything runs.").count(), 1, "{said}");
 }
 

@@ -212,23 +212,6 @@ async fn a_release_that_breaks_is_rolled_back_during_its_probation_and_not_ready
     assert_eq!(site.reaches("NotReady", "version 3").await["status"]["conditions"][0]["status"], "False");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollback_runs_no_job_again() {
-    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
-    let site = Site(cluster.client().await);
-    let job = |script: &str| annotated(hook("migrate", "", ("", ""), script), json!({}));
-    site.configure(json!({"minReady": "0s"})).await;
-    let first = vendor.pack("1", &[claim("data"), job("echo one >>/data/log")]);
-    assert_eq!(vendor.apply(&first, &cluster.data_dir(), &["--wait"]), None);
-    assert_eq!(
-        vendor.apply(&vendor.pack("2", &[claim("data"), job("exit 1")]), &cluster.data_dir(), &[]),
-        None
-    );
-    assert!(site.reaches("RolledBack", "exited with code 1").await["status"]["unready"].is_null());
-    assert!(site.get("/apis/batch/v1/namespaces/shop/jobs/migrate").await.is_null());
-    assert_eq!(std::fs::read_to_string(directory(&site, "data").await.join("log")).unwrap(), "one\n");
-}
-
 /// Serves a file at every path; returns its URL.
 async fn serve(file: PathBuf) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -157,17 +157,13 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
             object("v1", "Service", "web", json!({"spec": {"selector": {"app": "web"}, "ports": ports}}));
         let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
         job["spec"]["ttlSecondsAfterFinished"] = 0.into();
-        if version == "5" {
-            // This keeps the Job in its deletion, during which the release must stay ready.
-            job["metadata"]["finalizers"] = json!(["example.com/slow"]);
-        }
         vendor.pack(version, &[claim("data"), web, service, job])
     };
     let job = "/apis/batch/v1/namespaces/shop/jobs/migrate";
     let (has_succeeded, output) = vendor.wait(&chart("1", 8080, 1, "false"), &data);
     assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
     // The failure stays when its evidence goes.
-    site.send("DELETE", job, &Value::Null).await.unwrap();
+    site.send("DELETE", job, &Value::Null).await;
     site.configure(json!({"holdTimeout": "2h"})).await;
     site.until(RELEASE, &|release| release["status"]["observedGeneration"] == 2).await;
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
@@ -187,108 +183,45 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
     assert!(vendor.wait(&chart("4", 8080, 1, "true"), &data).0);
     let (has_succeeded, output) = vendor.wait(&chart("5", 8080, 0, "true"), &data);
     assert!(has_succeeded, "{output}");
-    site.until(job, &|job| job["metadata"]["deletionTimestamp"].is_string()).await;
-    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-    assert_eq!(site.get(RELEASE).await["status"]["unready"], Value::Null);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn a_failed_job_stays_until_the_next_update_runs_it_again() {
-    for (has_version, has_ttl) in [(false, true), (true, true), (true, false)] {
-        let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
-        let (site, data) = (Site(cluster.client().await), cluster.data_dir());
-        if has_version {
-            site.configure(json!({"minReady": "0s", "probation": "0s"})).await;
-        }
-        let apply = |number: u32| {
-            // The Job is the same in each bundle, and succeeds in its third run.
-            let script = "test -e /data/2 && exit 0; test -e /data/1 && echo >/data/2; echo >/data/1; exit 1";
-            let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
-            if has_ttl {
-                job["spec"]["ttlSecondsAfterFinished"] = 0.into();
-            } else {
-                job["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
-                    json!([{"configMapRef": {"name": "settings"}}]);
-            }
-            let settings =
-                object("v1", "ConfigMap", "settings", json!({"data": {"number": number.to_string()}}));
-            let list = json!({"apiVersion": "v1", "kind": "List", "items": [claim("data"), settings, job]});
-            std::fs::write(vendor.path("app.json"), list.to_string()).unwrap();
-            let (file, version) = (format!("{number}.bundle"), format!("--version={number}"));
-            let mut arguments =
-                vec!["make", &file, "app.json", "--name=shop", "--namespace=shop", "--key=key.pem"];
-            arguments.extend(has_version.then_some(version.as_str()));
-            vendor.ok(&arguments);
-            vendor.wait(&file, &data)
-        };
-        let job = "/apis/batch/v1/namespaces/shop/jobs/migrate";
-        for number in [1, 2] {
-            let (has_succeeded, output) = apply(number);
-            assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
-            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-            assert_eq!(site.get(job).await["status"]["failed"], 1);
-            let status = site.get(RELEASE).await["status"].take();
-            assert_eq!(
-                status["phase"],
-                if has_version && number == 2 { "RolledBack" } else { "Failed" },
-                "{status:#}"
-            );
-        }
-        let (has_succeeded, output) = apply(3);
-        assert!(has_succeeded, "{output}");
-        if has_ttl {
-            site.until(job, &Value::is_null).await;
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollback_restores_a_suspended_job_that_the_update_has_replaced() {
-    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
-    let (site, data) = (Site(cluster.client().await), cluster.data_dir());
+async fn neither_a_rollback_nor_a_restore_repeats_a_run_and_a_failed_one_leaves_its_log() {
+    let (vendor, mut server) = (Vendor::new(), crate::unattended::gateway(&[]));
+    server.start().await;
+    let (site, data) = (Site(server.client().await), server.data_dir());
     site.configure(json!({"minReady": "0s", "probation": "0s"})).await;
-    // The second update resumes the Job with another script, and is rolled back.
-    for (version, script) in [("1", "true"), ("2", "false")] {
+    let chart = |version: &str, script: &str| {
         let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
         job["spec"]["ttlSecondsAfterFinished"] = 0.into();
-        job["spec"]["suspend"] = (version == "1").into();
-        let (has_succeeded, output) = vendor.wait(&vendor.pack(version, &[claim("data"), job]), &data);
-        assert_eq!(has_succeeded, version == "1", "{output}");
-    }
-    site.reaches("RolledBack", "job.batch/migrate").await;
-
-    let job = site.get("/apis/batch/v1/namespaces/shop/jobs/migrate").await;
-    assert_eq!(job["spec"]["suspend"], true);
-    assert_eq!(job["spec"]["ttlSecondsAfterFinished"], Value::Null);
-    assert_eq!(job["spec"]["template"]["spec"]["containers"][0]["command"][2], "true");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn a_suspended_job_gets_no_time_to_live_and_fails_the_update_that_resumes_it() {
-    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
-    let (site, data) = (Site(cluster.client().await), cluster.data_dir());
-    site.configure(json!({"minReady": "0s", "probation": "0s"})).await;
-    let chart = |version: &str, is_suspended: bool, script: &str| {
-        let other = annotated(hook(&format!("other-{version}"), "", ("", ""), script), json!({}));
-        let mut job = annotated(hook("migrate", "", ("", ""), "false"), json!({}));
-        job["spec"]["ttlSecondsAfterFinished"] = 0.into();
-        job["spec"]["suspend"] = is_suspended.into();
-        vendor.pack(version, &[claim("data"), job, other])
+        let early = hook("prepare", "pre-upgrade", ("0", ""), &format!("echo hook-{version} >>/data/log"));
+        vendor.pack(version, &[claim("data"), job, early])
     };
-    // The second update is rolled back.
-    for (version, script) in [("1", "true"), ("2", "false")] {
-        let (has_succeeded, output) = vendor.wait(&chart(version, true, script), &data);
-        assert_eq!(has_succeeded, version == "1", "{output}");
-        let job = site.get("/apis/batch/v1/namespaces/shop/jobs/migrate").await;
-        assert_eq!(job["spec"]["suspend"], true);
-        assert_eq!(job["spec"]["ttlSecondsAfterFinished"], Value::Null);
-    }
-    site.reaches("RolledBack", "job.batch/other-2").await;
+    assert!(vendor.wait(&chart("1", "echo job-1 >>/data/log"), &data).0);
+    site.until("/apis/batch/v1/namespaces/shop/jobs/migrate", &Value::is_null).await;
+    let log = directory(&site, "data").await.join("log");
 
-    let (has_succeeded, output) = vendor.wait(&chart("3", false, "true"), &data);
-    assert!(!has_succeeded && output.contains("job.batch/migrate"), "{output}");
+    assert!(!vendor.wait(&chart("2", "echo the table is locked; exit 1"), &data).0);
+    assert!(site.reaches("RolledBack", "exited with code 1").await["status"]["unready"].is_null());
+    assert_eq!(
+        site.get(RELEASE).await["status"]["failureLogs"]["containers"][0]["lines"][0],
+        "the table is locked"
+    );
+    let described = server.ok(&["describe", "release", "shop"]);
+    assert!(described.contains("the table is locked"), "{described}");
+
+    let snapshot = vendor.path("old.snap").to_str().unwrap().to_owned();
+    server.ok(&["snapshot", "save", &snapshot]);
+    let third = chart("3", "echo job-3 >>/data/log");
+    assert!(vendor.wait(&third, &data).0);
+    server.stop();
+    server.ok(&["snapshot", "restore", &snapshot]);
+    server.start().await;
+    let (has_succeeded, output) = vendor.wait(&third, &data);
+    assert!(has_succeeded, "{output}");
+    assert_eq!(std::fs::read_to_string(log).unwrap(), "job-1\nhook-2\nhook-3\njob-3\n");
+    let site = Site(server.client().await);
+    site.until(&format!("{CORE}/events"), &|events| events.to_string().contains("AlreadySucceeded")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,7 @@
 //! Several servers with one database: joining, the loss of a leader, members, mistakes.
 
 use crate::machine::{Machine, first, joined, leader, reads, three, wait_for_voters, write};
+use crate::releases::{App, RELEASE, Site, Vendor};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_servers_survive_the_loss_of_any_one() {
@@ -36,6 +37,25 @@ async fn three_servers_survive_the_loss_of_any_one() {
         servers[lost].start().await;
         assert!(reads(&servers[lost], &name).await, "the server that was lost has caught up");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bundle_outlives_the_server_that_has_taken_it() {
+    let (vendor, mut servers) = (Vendor::new(), three().await);
+    assert_eq!(vendor.apply(&vendor.make("1", App::Works), &servers[0].data_dir(), &[]), None);
+    let site = Site(servers[1].client().await);
+    for server in &servers[1..] {
+        // Each look at the API is a pause before the next at the log.
+        site.until(RELEASE, &|_| server.errors().contains("copied a bundle from another server")).await;
+    }
+    servers[0].kill();
+
+    write(&servers[1], "without").await;
+    let token = servers[1].token("agent");
+    let mut agent = Machine::agent("a", &["--server", &servers[1].url(), "--token", &token]);
+    agent.spawn();
+    site.until("/api/v1/namespaces/shop/pods", &|pods| pods["items"][0]["status"]["phase"] == "Running")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

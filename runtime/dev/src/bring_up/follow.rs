@@ -11,7 +11,9 @@ use k8s_openapi::jiff::Timestamp;
 
 use sampan_manifests::inspect::{self, Inspector};
 use sampan_manifests::{Applier, ApplyError, Target};
+use sampan_readiness::trial::{Observation, Outcome, Trial, settling_period};
 use sampan_readiness::{PartState, Readiness, SETTLE, pod_readiness, readiness, restarts};
+use sampan_runs::JobRecord;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,7 +21,6 @@ use tokio::time::Instant;
 use super::browser::Relays;
 use super::current::{self, Outdated};
 use super::stops::without_stops;
-use super::wait::{Observation, Outcome, Wait, settling_period};
 use super::{AppliedObject, NodeAddresses, Progress, cron_jobs, hints, reach};
 use crate::pods::{image_progress, last_warning, printable};
 use sampan_base::output::{print, print_notice};
@@ -65,8 +66,10 @@ pub(super) struct Follower<'a> {
     causes: HashMap<&'a Target, BTreeSet<String>>,
     /// What was last found not to work, and printed.
     warnings: BTreeSet<String>,
-    /// The Jobs that have failed since they were last ready.
-    failed_jobs: BTreeSet<&'a Target>,
+    /// The records of the Jobs' runs.
+    runs: HashMap<&'a Target, JobRecord>,
+    /// Whether Jobs outlast their time to live. The next save would run one that is gone.
+    pub(super) keeps_jobs: bool,
     /// Whether all objects have been ready.
     has_succeeded: bool,
     /// The images that a manifest may have meant.
@@ -91,7 +94,8 @@ impl<'a> Follower<'a> {
             relays,
             causes: HashMap::new(),
             warnings: BTreeSet::new(),
-            failed_jobs: BTreeSet::new(),
+            runs: applied.iter().filter_map(|one| Some((&one.target, one.run.clone()?))).collect(),
+            keeps_jobs: false,
             has_succeeded: false,
             images: Vec::new(),
         }
@@ -100,29 +104,28 @@ impl<'a> Follower<'a> {
     /// Never returns.
     pub(super) async fn run(mut self, progress: &watch::Sender<Progress>) {
         let begun = Instant::now();
-        let mut wait = Wait::default();
+        let mut trial = Trial::default();
         let mut announced = None;
         let mut is_slow = false;
         loop {
             let mut look = self.read_objects().await;
+            self.record_runs(&mut look).await;
             self.replace_outdated_pods(&mut look).await;
             let mut observations = Vec::new();
             for (position, seen) in look.iter().enumerate() {
-                observations.push(self.observation(seen, wait.is_settled(position)));
+                observations.push(self.observation(seen, trial.is_settled(position)));
             }
             let elapsed = begun.elapsed();
-            let outcome = wait.observe(&observations, elapsed);
+            let outcome = trial.observe(&observations, elapsed);
             self.has_succeeded |= outcome == Outcome::Ready;
             let open: Vec<_> =
-                (0..).zip(&look).filter(|(at, _)| !wait.is_settled(*at)).map(|(_, it)| it).collect();
+                (0..).zip(&look).filter(|(at, _)| !trial.is_settled(*at)).map(|(_, it)| it).collect();
             self.causes.retain(|target, _| open.iter().any(|seen| seen.target == *target));
-            self.failed_jobs.retain(|target| open.iter().any(|seen| seen.target == *target));
             // Users change a cluster that has worked, and need no report of each rollout.
             let explains = elapsed >= SLOW && !self.has_succeeded;
             for seen in &open {
                 self.explain(seen, explains).await;
             }
-            self.start_ttls(&look).await;
             let is_due = match (announced, outcome) {
                 (None, Outcome::Waiting) => elapsed >= STUCK,
                 (Some(_), Outcome::Waiting) => false,
@@ -158,7 +161,7 @@ impl<'a> Follower<'a> {
 
     async fn read_object(&self, target: &'a Target) -> Result<LiveObject<'a>, ApplyError> {
         let Some(object) = self.api.get(target).await? else {
-            let verdict = self.of_deleted(target);
+            let verdict = self.of_deleted();
             return Ok(LiveObject { target, object: Value::Null, pods: Vec::new(), verdict });
         };
         // Only `--watch`, which adds the hash, replaces the Jobs that have failed.
@@ -226,32 +229,30 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Lets the Jobs whose ends have been seen delete themselves.
-    async fn start_ttls(&self, look: &[LiveObject<'a>]) {
-        for (applied, seen) in self.applied.iter().zip(look) {
-            let is_waiting = !seen.object.is_null() && !sampan_manifests::has_ttl(&seen.object);
-            // A suspended Job is ready and has no pods, but its outcome is still to come.
-            let is_suspended = seen.object.pointer("/spec/suspend") == Some(&Value::Bool(true));
-            if let Some(ttl) = &applied.ttl
-                && is_waiting
-                && !is_suspended
-                && has_ended(seen)
-                && !matches!(seen.verdict, Readiness::InProgress(_))
-            {
-                // The next look tries again.
-                drop(self.api.set_ttl(seen.target, ttl).await);
+    /// Records the ends of Jobs, and judges each by its record. It may then delete itself.
+    async fn record_runs(&mut self, look: &mut [LiveObject<'a>]) {
+        for seen in look {
+            let Some(record) = self.runs.get_mut(seen.target) else { continue };
+            if !seen.object.is_null() {
+                if !record.owns(&seen.object) {
+                    // The user has made it again, and that is the run which counts now.
+                    *record = JobRecord::of_found(&seen.object, record.inputs.clone(), &seen.pods);
+                }
+                record.observe(&seen.object, &seen.pods);
+                if record.holds(&seen.object) && !self.keeps_jobs {
+                    // The next look tries again.
+                    drop(self.api.mark_recorded(seen.target).await);
+                }
+            }
+            if record.outcome != sampan_runs::Outcome::Open {
+                seen.verdict = record.readiness(None, &[]);
             }
         }
     }
 
-    /// The verdict about an object that no longer exists. A Job may delete itself when it ends, and after the first success users
-    /// may delete what they like. A failed Job with a time to live stays failed, because it may have deleted itself.
-    fn of_deleted(&self, target: &Target) -> Readiness {
-        let has_failed = self.failed_jobs.contains(target);
-        let has_ttl = self.applied.iter().any(|applied| applied.target == *target && applied.ttl.is_some());
-        let is_ready =
-            if self.has_succeeded { !(has_failed && has_ttl) } else { target.kind == "Job" && !has_failed };
-        if is_ready { Readiness::Ready } else { Readiness::Failed("it was deleted".to_owned()) }
+    /// The verdict about an object that no longer exists. After the first success, users may delete what they like.
+    fn of_deleted(&self) -> Readiness {
+        if self.has_succeeded { Readiness::Ready } else { Readiness::Failed("it was deleted".to_owned()) }
     }
 
     fn observation(&self, seen: &LiveObject<'_>, is_settled: bool) -> Observation {
@@ -272,9 +273,6 @@ impl<'a> Follower<'a> {
 
     /// Prints, once for each cause, why an object has failed, and with `all` also why it is not ready yet.
     async fn explain(&mut self, seen: &LiveObject<'a>, all: bool) {
-        if seen.target.kind == "Job" && matches!(seen.verdict, Readiness::Failed(_)) {
-            self.failed_jobs.insert(seen.target);
-        }
         let line = match &seen.verdict {
             Readiness::Failed(cause) if has_ended(seen) => format!("failed: {cause}"),
             Readiness::Failed(cause) => format!("is not ready: {cause}"),

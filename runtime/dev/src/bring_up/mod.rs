@@ -5,11 +5,11 @@ mod cron_jobs;
 mod current;
 mod follow;
 mod hints;
+mod jobs;
 mod linux_images;
 mod random;
 mod reach;
 mod stops;
-mod wait;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -29,6 +29,7 @@ use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::{print, print_notice};
 use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Manifest, Target, union};
 use sampan_process::health::Health;
+use sampan_runs::JobRecord;
 
 /// The field manager's name.
 const MANAGER: &str = "sampan-dev";
@@ -49,8 +50,8 @@ pub(crate) enum Progress {
 /// An object that was applied.
 struct AppliedObject {
     target: Target,
-    /// The time to live that a Job gets when its end has been seen.
-    ttl: Option<serde_json::Value>,
+    /// The record of a Job's run when it was applied.
+    run: Option<JobRecord>,
 }
 
 /// The sources, and the cluster to which they are applied.
@@ -94,6 +95,7 @@ impl BringUp<'_> {
                 let mut follower =
                     Follower::new(&applier, applied, &self.node, self.health, relays.as_mut(), self.started);
                 follower.images = known_images(&content);
+                follower.keeps_jobs = sources.watch;
                 tokio::select! {
                     () = Box::pin(follower.run(self.progress)) => {}
                     () = sources.changed(), if sources.watch => {}
@@ -156,14 +158,11 @@ impl BringUp<'_> {
         let mut wanted: Applied = sources.names().map(|name| (name, BTreeSet::new())).collect();
         for manifest in manifests {
             let mut object = manifest.object.clone();
-            let mut ttl = sampan_manifests::remove_ttl(&mut object);
             if sources.watch {
-                // A Job that has deleted itself would run again at each save.
-                ttl = None;
                 current::annotate(&mut object);
             }
             match Box::pin(apply_current(applier, &object, self.started)).await {
-                Ok((target, outcome, warnings)) => {
+                Ok((AppliedObject { target, run }, outcome, warnings)) => {
                     let mut text = format!("{target} {outcome}\n");
                     for warning in warnings {
                         // Writing to a String cannot fail.
@@ -172,7 +171,7 @@ impl BringUp<'_> {
                     print(&text);
                     let source = sources.name_of(&manifest.location.file).unwrap_or_default();
                     wanted.entry(source).or_default().insert(target.clone());
-                    applied.push(AppliedObject { target, ttl });
+                    applied.push(AppliedObject { target, run });
                 }
                 Err(refusal) => mistakes.push(manifest.error(refusal.to_string())),
             }
@@ -192,7 +191,7 @@ async fn apply_current(
     applier: &Applier,
     object: &serde_json::Value,
     started: Timestamp,
-) -> Result<(Target, sampan_manifests::Outcome, Vec<String>), ApplyError> {
+) -> Result<(AppliedObject, sampan_manifests::Outcome, Vec<String>), ApplyError> {
     let target = applier.target(object).await?;
     if target.is("", "Pod")
         && let Some(live) = applier.get(&target).await?
@@ -200,21 +199,17 @@ async fn apply_current(
     {
         applier.delete(&target).await?;
     }
-    if target.is("batch", "Job")
-        && let Some(live) = applier.get(&target).await?
-    {
-        let pods = sampan_process::live::pods_of(applier, &live).await?;
-        if stops::have_ended_by_stop(&pods, started) {
-            applier.delete(&target).await?;
-        }
+    if target.is("batch", "Job") {
+        let (record, outcome, warnings) = jobs::apply(applier, &target, object, started).await?;
+        return Ok((AppliedObject { target, run: Some(record) }, outcome, warnings));
     }
-    let applied = applier.apply(object).await?;
+    let (_, outcome, warnings) = applier.apply(object).await?;
     if cron_jobs::is_cron_job(object)
         && let Some(live) = applier.get(&target).await?
     {
         cron_jobs::delete_outdated_jobs(applier, &live).await?;
     }
-    Ok(applied)
+    Ok((AppliedObject { target, run: None }, outcome, warnings))
 }
 
 /// The names of the projects' images and of the built-in ones.

@@ -136,6 +136,17 @@ impl Server {
         self.0.grants.lock().push(grants);
     }
 
+    /// Downloads a file from another server. `output` is replaced atomically, after the digest was checked.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if no other server has it.
+    pub async fn fetch(&self, digest: &Digest, output: &std::path::Path) -> Result<(), Error> {
+        if (self.0.config.peers)().is_empty() {
+            return Err(Error::NotFound);
+        }
+        self.state().await?.peers.download(digest, None, output, &Stage::default()).await
+    }
+
     /// Serves a stream until the client closes it.
     pub async fn serve(&self, stream: Box<dyn ByteStream>, peer: Peer) {
         let mut session = Session::new(stream);

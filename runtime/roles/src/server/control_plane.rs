@@ -93,7 +93,7 @@ impl ControlPlane {
         let api = ApiServer::new(config).await.with_context(|| "the API server cannot start".to_owned())?;
         if let (Some(machines), Some(tunnels)) = (&setup.machines, tunnels) {
             let content = super::content::serve(&settings.node, process, &api, &tunnels);
-            super::releases::grant(&content, &settings.node, &api);
+            super::releases::share(components, &content, &settings.node, &api);
             site_gate.attach(&api);
             tunnels.attach(api.clone());
             tunnels.open_api(

@@ -9,7 +9,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::ListParams;
 use sampan_apiserver::{ApiServer, SITE_VERSIONS_PATH, UserInfo};
 use sampan_meter::Meter;
-use sampan_releases::{Grants, Machine, Uploads, controller, intake, restore};
+use sampan_releases::{Grants, Machine, Uploads, controller, copies, intake};
 use tokio::sync::watch;
 
 use sampan_config::settings::NodeSettings;
@@ -64,16 +64,26 @@ pub(crate) async fn doubt_after_restart(api: &ApiServer) {
     let doubt = async {
         let listed = leases.list(&ListParams::default().limit(1)).await;
         if listed.is_ok_and(|leases| leases.items.is_empty()) {
-            sampan_releases::confirm::doubt_all(client(api)).await;
+            sampan_releases::restart::doubt_all(client(api)).await;
         }
     };
     // A webhook may hold up the writes, and its pod may need this server to start.
     drop(tokio::time::timeout(DOUBT_TIMEOUT, Box::pin(doubt)).await);
 }
 
-/// Lets nodes download from a server what releases need there.
-pub(crate) fn grant(server: &sampan_distribution::Server, settings: &NodeSettings, api: &ApiServer) {
-    server.add_grants(Arc::new(Grants::new(client(api), &machine(settings, Meter::default()))));
+/// Lets nodes and other servers download what releases need there, and copies the bundles that this server lacks.
+pub(crate) fn share(
+    components: &mut Components,
+    server: &sampan_distribution::Server,
+    settings: &NodeSettings,
+    api: &ApiServer,
+) {
+    let machine = Arc::new(machine(settings, Meter::default()));
+    server.add_grants(Arc::new(Grants::new(client(api), &machine)));
+    let copies = copies::run(client(api), machine, server.clone());
+    components.start("copies of bundles", STOP_TIMEOUT, |shutdown| async move {
+        shutdown.run_until_cancelled(copies).await;
+    });
 }
 
 /// The route at which nodes report their sites' versions. It is part of the API server, and later its client too.
@@ -89,12 +99,14 @@ impl SiteGate {
         let gate = self.clone();
         let serve = move |Extension(user): Extension<UserInfo>, report: axum::body::Bytes| async move {
             match (gate.0.get(), user.node_name()) {
-                (Some(client), Some(node)) => Box::pin(restore::admit_node(client, node, &report)).await,
+                (Some(client), Some(node)) => {
+                    Box::pin(sampan_releases::admit_node(client, node, &report)).await
+                }
                 (Some(_), None) => StatusCode::FORBIDDEN,
                 (None, _) => StatusCode::SERVICE_UNAVAILABLE,
             }
         };
-        let route = axum::routing::post(serve).layer(DefaultBodyLimit::max(restore::MAX_REPORT_SIZE));
+        let route = axum::routing::post(serve).layer(DefaultBodyLimit::max(sampan_releases::MAX_REPORT_SIZE));
         axum::Router::new().route(SITE_VERSIONS_PATH, route)
     }
 }

@@ -85,7 +85,7 @@ async fn complete(
     own: &str,
     has_copies: bool,
 ) -> Result<(), BoxError> {
-    sampan_releases::confirm::suspend_probations(client.clone(), has_copies).await?;
+    sampan_releases::restart::suspend_probations(client.clone(), has_copies).await?;
     let Some(former) = former else { return Ok(()) };
     let nodes = Api::<Node>::all(client.clone());
     let node = loop {

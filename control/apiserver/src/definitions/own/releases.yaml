@@ -221,5 +221,5 @@ spec:
                   description: How long all workloads must stay ready without a restart. The default is 15s.
             status:
               type: object
-              description: The running release (current), the update in progress (next), failed releases, the latest first (failed), the objects that were not pruned (kept), the data that rollbacks have replaced (keptData), and the progress at the sites (rollout).
+              description: The running release (current), the update in progress (next), failed releases, the latest first (failed), the last lines of the failed pods (failureLogs), the outcomes of Jobs (runs), the objects that were not pruned (kept), the data that rollbacks have replaced (keptData), and the progress at the sites (rollout).
               x-kubernetes-preserve-unknown-fields: true

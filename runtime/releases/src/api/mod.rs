@@ -1,0 +1,14 @@
+//! A Release in the API: its object, its records, and the scope of a site.
+
+pub(crate) mod error;
+pub(crate) mod inventory;
+pub(crate) mod memory;
+pub(crate) mod records;
+mod release;
+mod scope;
+
+pub use release::needed_bundles;
+pub(crate) use release::{
+    COLLECTION, COMPONENT, IfMissing, Lane, Permits, Release, SiteScope, escape, optional, releases,
+    resource, site_collection, site_releases, status_of, statuses,
+};

@@ -1,0 +1,207 @@
+//! Reads a release's live workloads, their pods and their logs.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use kube::api::{Api, LogParams};
+use sampan_manifests::Target;
+use sampan_manifests::inspect::Inspector;
+use sampan_readiness::{owns, pod_readiness, pod_selector, readiness};
+use sampan_rollout::node_call;
+use sampan_util::error::chain;
+use serde_json::{Value, json};
+
+use crate::api::error::ReleaseError;
+use crate::api::{Release, escape, optional};
+use crate::leader::plan::{Look, Workload};
+use crate::model::calls::PROBE;
+use crate::model::health::{self, Culprit};
+use crate::model::serving::{Depth, Findings};
+use crate::model::state::ContainerLog;
+use crate::model::workloads::{is_observed, items, text};
+
+/// How many containers' logs a status keeps, how many lines of each, and how many characters of a line.
+const MAX_LOGS: usize = 3;
+const MAX_LINES: i64 = 20;
+const MAX_LINE_LENGTH: usize = 200;
+/// The most bytes that are read of a log.
+const MAX_LOG_BYTES: i64 = 64 << 10;
+/// How long a rollback waits for one log.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Adds a look at each of these objects.
+pub(super) async fn look(
+    release: &Release,
+    targets: &[Target],
+    looks: &mut BTreeMap<Target, Look>,
+) -> Result<(), ReleaseError> {
+    let mut nodes = None;
+    let mut found = BTreeMap::new();
+    for target in targets {
+        let look = match workload(release, target).await {
+            Err(error) => Look::unreadable(target, &chain(&error)),
+            Ok(None) => Look::missing(target),
+            Ok(Some(workload)) if readiness(&workload.live, &workload.pods).is_ready() => {
+                Look::of(target, workload, Culprit::Nobody)
+            }
+            Ok(Some(workload)) => {
+                let nodes = match &nodes {
+                    Some(nodes) => nodes,
+                    None => nodes.insert(release.nodes().await?),
+                };
+                let bindings = Box::pin(release.bindings(std::slice::from_ref(&workload.live))).await?;
+                let revision = newest_revision(release, target, &workload.live).await?;
+                let culprit =
+                    health::blame(&workload.live, &bindings, &workload.pods, nodes, revision.as_deref());
+                Look::of(target, workload, culprit)
+            }
+        };
+        found.insert(target.clone(), look);
+    }
+    // The plan finds the failure of a query only if none of its results is there.
+    looks.append(&mut found);
+    Ok(())
+}
+
+/// A live object with those of its pods that are not being deleted. A Pod is its own.
+pub(super) async fn workload(release: &Release, target: &Target) -> Result<Option<Workload>, ReleaseError> {
+    let Some(live) = release.applier.get(target).await? else {
+        return Ok(None);
+    };
+    if target.is("", "Pod") {
+        return Ok(Some(Workload { pods: vec![live.clone()], live }));
+    }
+    let mut pods = selected(release, "/api/v1", "pods", target, &live).await?;
+    pods.retain(|pod| owns(&live, pod) && pod.pointer("/metadata/deletionTimestamp").is_none());
+    Ok(Some(Workload { live, pods }))
+}
+
+/// The objects of a resource that a workload's selector matches.
+async fn selected(
+    release: &Release,
+    root: &str,
+    plural: &str,
+    target: &Target,
+    live: &Value,
+) -> Result<Vec<Value>, ReleaseError> {
+    let Some(selector) = pod_selector(live) else { return Ok(Vec::new()) };
+    let namespace = escape(target.namespace.as_deref().unwrap_or_default());
+    release.list(&format!("{root}/namespaces/{namespace}/{plural}?labelSelector={}", escape(&selector))).await
+}
+
+/// The hash of the revision that a DaemonSet rolls out, once its controller has seen it.
+async fn newest_revision(
+    release: &Release,
+    target: &Target,
+    live: &Value,
+) -> Result<Option<String>, ReleaseError> {
+    if !target.is("apps", "DaemonSet") || !is_observed(live) {
+        return Ok(None);
+    }
+    let revisions = selected(release, "/apis/apps/v1", "controllerrevisions", target, live).await?;
+    let own = revisions.iter().filter(|revision| owns(live, revision));
+    let newest = own.max_by_key(|revision| revision.get("revision").and_then(Value::as_i64));
+    Ok(newest.map(|revision| text(revision, "/metadata/labels/controller-revision-hash").to_owned()))
+}
+
+/// Deletes the pods of a failed revision of StatefulSets: their controller waits for ever for such a pod to get ready.
+pub(super) async fn replace_stuck_pods(release: &Release, targets: &[Target]) -> Result<(), ReleaseError> {
+    for target in targets {
+        if !target.is("apps", "StatefulSet") {
+            continue;
+        }
+        let Some(Workload { live, pods }) = workload(release, target).await? else { continue };
+        for pod in &pods {
+            if sampan_readiness::is_stuck(&live, pod) {
+                let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
+                let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
+                optional(release.applier.request(http::Method::DELETE, &path, None).await)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Inspects those of these objects that exist.
+pub(super) async fn inspect(
+    release: &Release,
+    targets: &[Target],
+    depth: Depth,
+) -> Result<Findings, ReleaseError> {
+    let mut live = Vec::new();
+    for target in targets {
+        // Built-in kinds need no webhook to be read, and only they are inspected.
+        let is_built_in = !target.group().contains('.') || target.group().ends_with("networking.k8s.io");
+        if is_built_in && let Some(object) = release.applier.get(target).await? {
+            live.push((target, object));
+        }
+    }
+    let is_refused = |node: &str, address: SocketAddr| {
+        let (client, node) = (release.client.clone(), node.to_owned());
+        // A node that does not answer is judged by its pods' statuses.
+        async move {
+            matches!(node_call::call(&client, &node, PROBE, &json!(address)).await, Ok(Value::Bool(true)))
+        }
+        .boxed()
+    };
+    let inspector = Inspector {
+        api: &release.applier,
+        applied: &Vec::from_iter(live.iter().map(|(_, object)| object)),
+        unproven: &[],
+        is_refused: if depth == Depth::Connections { Some(&is_refused) } else { None },
+        deadline: tokio::time::Instant::now(),
+    };
+    let mut findings = Vec::new();
+    for (target, object) in &live {
+        findings.push(((*target).clone(), Box::pin(inspector.inspect(object)).await?));
+    }
+    Ok(Findings(findings))
+}
+
+/// The ends of the logs of these objects' containers that have failed or are not ready.
+pub(super) async fn logs(release: &Release, targets: &[Target]) -> Result<Vec<ContainerLog>, ReleaseError> {
+    let mut logs = Vec::new();
+    for target in targets {
+        let Some(Workload { pods, .. }) = workload(release, target).await? else { continue };
+        // Replicas fail alike, so the newest one stands for all.
+        let failed =
+            pods.iter().filter(|pod| !pod_readiness(pod).is_ready() || sampan_readiness::restarts(pod) > 0);
+        let Some(pod) = failed.max_by_key(|pod| text(pod, "/metadata/creationTimestamp")) else { continue };
+        let containers =
+            items(pod, "/status/initContainerStatuses").iter().chain(items(pod, "/status/containerStatuses"));
+        for container in containers {
+            let has_succeeded = container.pointer("/state/terminated/exitCode") == Some(&json!(0));
+            let is_ready = container.get("ready") == Some(&json!(true));
+            let has_restarted = container.pointer("/lastState/terminated").is_some();
+            if has_succeeded || (is_ready && !has_restarted) {
+                continue;
+            }
+            logs.extend(log(release, pod, container).await);
+            if logs.len() >= MAX_LOGS {
+                return Ok(logs);
+            }
+        }
+    }
+    Ok(logs)
+}
+
+/// The end of the log of a container's last run that has ended, or else of its present one.
+async fn log(release: &Release, pod: &Value, container: &Value) -> Option<ContainerLog> {
+    let namespace = text(pod, "/metadata/namespace");
+    let name = text(pod, "/metadata/name");
+    let has_restarted = container.pointer("/lastState/terminated").is_some();
+    let parameters = LogParams {
+        container: Some(text(container, "/name").to_owned()),
+        previous: has_restarted && container.pointer("/state/running").is_some(),
+        tail_lines: Some(MAX_LINES),
+        limit_bytes: Some(MAX_LOG_BYTES),
+        ..LogParams::default()
+    };
+    let pods = Api::<k8s_openapi::api::core::v1::Pod>::namespaced(release.client.clone(), namespace);
+    let log = tokio::time::timeout(LOG_TIMEOUT, pods.logs(name, &parameters)).await.ok()?.ok()?;
+    let lines: Vec<String> = log.lines().map(|line| line.chars().take(MAX_LINE_LENGTH).collect()).collect();
+    let name = format!("{namespace}/{name}/{}", text(container, "/name"));
+    (!lines.is_empty()).then_some(ContainerLog { name, lines })
+}

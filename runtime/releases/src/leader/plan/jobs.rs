@@ -1,0 +1,261 @@
+//! The Jobs of a release, by the table and the record of [`sampan_runs`].
+//!
+//! The switch records the runs that an update asks for. Only these are ever created, and each carries its identity, so the
+//! node starts none twice. Verdicts read the record, and a Job may delete itself once that has its outcome.
+
+use std::time::Duration;
+
+use sampan_manifests::Target;
+use sampan_runs::{Case, JobRecord, JobState, Occasion, Outcome, Run, Runs, Treatment, job_name, treatment};
+use serde_json::Value;
+
+use super::action::{Effect, Query, Version};
+use super::change::Change;
+use super::look::{Look, Presence};
+use super::turn::{Flow, Turn, attempt, failed, pending};
+use crate::model::state::{Report, Revision, Stage, Status, Step, Update};
+use crate::model::workloads::{is_job, namespace_of, text, visit_containers};
+
+/// A Job of a version.
+pub(super) struct Job {
+    /// Its position among the objects.
+    pub(super) position: usize,
+    pub(super) target: Target,
+    name: String,
+    pub(super) inputs: String,
+    is_suspended: bool,
+    has_ttl: bool,
+}
+
+/// The Jobs of a version, in their order.
+pub(super) fn of(turn: &Turn<'_>, version: &Version) -> Vec<Job> {
+    let mut jobs = Vec::new();
+    for (position, manifest) in version.objects.iter().enumerate().filter(|(_, object)| is_job(object)) {
+        // An image is the same input under its plain and its pinned name, and another one with other content.
+        let mut pinned = manifest.clone();
+        visit_containers(&mut pinned, &|container| {
+            if let Some(image) = version.image(text(container, "/image"))
+                && let Some(name) = container.get_mut("image")
+            {
+                *name = image.pinned.as_str().into();
+            }
+        });
+        let target = Target {
+            api_version: "batch/v1".to_owned(),
+            kind: "Job".to_owned(),
+            namespace: Some(namespace_of(manifest).to_owned()),
+            name: text(manifest, "/metadata/name").to_owned(),
+            plural: "jobs".to_owned(),
+        };
+        jobs.push(Job {
+            position,
+            target,
+            name: job_name(manifest),
+            inputs: sampan_runs::inputs(&pinned, &version.objects, turn.at.uid),
+            is_suspended: manifest.pointer("/spec/suspend") == Some(&Value::Bool(true)),
+            has_ttl: manifest.pointer("/spec/ttlSecondsAfterFinished").is_some_and(Value::is_number),
+        });
+    }
+    jobs
+}
+
+/// The series of all runs of a Release.
+pub(super) fn series(turn: &Turn<'_>) -> String {
+    format!("{}{}", Run::OF_RELEASE, turn.at.uid)
+}
+
+/// The name of a Job in the record.
+pub(super) fn name_of(target: &Target) -> String {
+    format!("{}/{}", target.namespace.as_deref().unwrap_or_default(), target.name)
+}
+
+/// A look at a Job, of which nothing follows unless it could be read.
+fn look<'a>(turn: &Turn<'a>, job: &Job) -> Flow<&'a Look> {
+    let look = turn.look(&job.target)?;
+    match &look.unready {
+        Some((why, _)) if look.presence == Presence::Unreadable => pending(why),
+        _ => Ok(look),
+    }
+}
+
+/// A record with the outcome that a look shows.
+pub(super) fn observed(record: &JobRecord, look: &Look) -> JobRecord {
+    let mut record = record.clone();
+    if let Some(job) = &look.job {
+        record.observe(&job.live, &job.pods);
+    }
+    record
+}
+
+fn case(occasion: Occasion, job: &Job, record: Option<&JobRecord>, look: &Look) -> Case {
+    let stranger = if look.job.is_some() { JobState::Other } else { JobState::Absent };
+    let state = record.map_or(stranger, |record| record.state(look.live_job()));
+    Case { occasion, record: record.map(|record| record.outcome), state, is_suspended: job.is_suspended }
+}
+
+/// The record of a live Job that others have created, if it is this Job: as Helm, kubectl or an earlier version would.
+fn found(turn: &Turn<'_>, version: &Version, job: &Job, runs: &Runs) -> Flow<Option<JobRecord>> {
+    let Some(live) = look(turn, job)?.job.as_ref().filter(|live| !runs.knows(&live.live)) else {
+        return Ok(None);
+    };
+    let fits = turn.seen.fits.get(&(version.clone(), job.position));
+    let fits = turn.need(fits, || Query::Fits(version.clone(), job.position))?;
+    Ok(fits.then(|| JobRecord::of_found(&live.live, job.inputs.clone(), &live.pods)))
+}
+
+/// The record of runs for the switch from `previous` to `version`. `is_touched` knows the positions of the objects that the
+/// update changes.
+pub(super) fn request(
+    turn: &Turn<'_>,
+    version: &Version,
+    previous: &Version,
+    is_touched: &dyn Fn(usize) -> bool,
+) -> Flow<Runs> {
+    let mut runs = turn.runs();
+    let jobs = of(turn, version);
+    let running = of(turn, previous);
+    let is_among = |jobs: &[Job], record: &JobRecord| {
+        jobs.iter().any(|job| job.name == record.job && job.inputs == record.inputs)
+    };
+    turn.looks(&Vec::from_iter(jobs.iter().map(|job| job.target.clone())))?;
+
+    let mut requested = Vec::new();
+    for job in &jobs {
+        let look = look(turn, job)?;
+        // A success counts until another run of the Job has followed it, or for as long as its version runs.
+        let is_current = |record: &&JobRecord| {
+            record.outcome == Outcome::Open
+                || runs.latest(&job.name) == Some(record)
+                || is_among(&running, record)
+        };
+        let known = runs.find(&job.name, &job.inputs).filter(is_current).map(|record| observed(record, look));
+        let record = match known {
+            // Somebody may have made a failed Job again by hand.
+            Some(record) if record.outcome == Outcome::Succeeded => Some(record),
+            known => found(turn, version, job, &runs)?.or(known),
+        };
+        let occasion =
+            if is_touched(job.position) || job.has_ttl { Occasion::Change } else { Occasion::NoChange };
+        // A site that is ahead has gone on with the runs that the backup has as open, and its node knows their ends.
+        let goes_on =
+            turn.at.status.is_fenced() && record.as_ref().is_some_and(|it| it.outcome == Outcome::Open);
+        if !goes_on && treatment(case(occasion, job, record.as_ref(), look)) == Treatment::Request {
+            requested.push(job);
+        }
+        if let Some(record) = record {
+            runs.put(record);
+        }
+    }
+
+    runs.serial += 1;
+    for job in requested {
+        runs.put(JobRecord::new(job.name.clone(), job.inputs.clone(), runs.serial));
+    }
+    runs.trim(&|record| is_among(&jobs, record) || is_among(&running, record));
+    Ok(runs)
+}
+
+/// Whether an update asks for a run of a Job.
+pub(super) fn is_requested(runs: &Runs, job: &Job) -> bool {
+    runs.find(&job.name, &job.inputs).is_some_and(|record| record.serial == runs.serial)
+}
+
+/// Whether a Job has failed, or only has failed attempts.
+pub(super) fn is_broken(runs: &Runs, job: &Job, look: &Look) -> bool {
+    runs.find(&job.name, &job.inputs).is_none_or(|record| {
+        record.outcome == Outcome::Failed || record.state(look.live_job()) == JobState::BackingOff
+    })
+}
+
+/// Gives each Job of a version its treatment, in the update's turn or in a rollback.
+pub(super) fn treat(turn: &mut Turn<'_>, next: &Update, version: &Version, occasion: Occasion) -> Flow<()> {
+    let mut runs = turn.runs();
+    let mut obstacle = None;
+    for job in of(turn, version) {
+        let look = look(turn, &job)?;
+        let record = runs.find(&job.name, &job.inputs).map(|record| observed(record, look));
+        let case = case(occasion, &job, record.as_ref(), look);
+        match (treatment(case), record) {
+            (Treatment::Keep, _)
+                if matches!(case.state, JobState::Absent | JobState::Other | JobState::Leaving) => {}
+            (Treatment::Keep, _) => turn.ensure(Effect::ChangeJob(version.clone(), job.position))?,
+            (Treatment::Create, Some(record)) => {
+                // A suspended Job may be resumed at any time, long after the copy.
+                let copy = next.copy.clone().filter(|_| !job.is_suspended);
+                let run = Run { due: Some(next.since), copy, ..record.run(&series(turn)) };
+                turn.ensure(Effect::CreateJob(version.clone(), job.position, run))?;
+            }
+            (Treatment::Request | Treatment::Create, _) => {
+                // The node must not take it for the run that has ended.
+                runs.serial += 1;
+                turn.changes.push(Change::Run(JobRecord::new(job.name, job.inputs, runs.serial)));
+                turn.pause = Duration::ZERO;
+                obstacle = Some(format!("{} is created again", job.target));
+            }
+            (Treatment::Delete, _) => {
+                turn.ensure(Effect::DeleteJob(job.target.clone()))?;
+                turn.pause = Duration::ZERO;
+                obstacle = Some(format!("{} is replaced", job.target));
+            }
+            (Treatment::Wait, _) => {
+                let why = format!("the earlier {} is being deleted, but still exists", job.target);
+                if turn.age() > turn.at.spec.ready_timeout() {
+                    return failed(why);
+                }
+                obstacle = Some(why);
+            }
+        }
+    }
+    obstacle.map_or(Ok(()), pending)
+}
+
+/// Whether the status is of a version that has applied Jobs without a record.
+pub(super) fn lacks_record(status: &Status) -> bool {
+    status.runs.is_none() && (status.current.is_some() || status.has_switched())
+}
+
+/// Begins the record with what the API has.
+pub(super) fn begin_record(turn: &mut Turn<'_>) -> Flow<()> {
+    let status = turn.at.status;
+    let mut runs = Runs::default();
+    let next = status.next.as_ref().filter(|next| (Step::Applying..=Step::Pruning).contains(&next.step()));
+    // Those versions let a Job delete itself only after the success of its update.
+    let mut revisions: Vec<(&Revision, Outcome)> = Vec::new();
+    if let Some(current) = &status.current {
+        let is_applied =
+            next.is_none_or(|next| !next.revision.is_same(current) || next.stage == Stage::Pruning);
+        let has_succeeded = is_applied && !status.has_failed(current);
+        revisions.push((current, if has_succeeded { Outcome::Succeeded } else { Outcome::Open }));
+    }
+    if let Some(next) = next {
+        revisions.push((
+            &next.revision,
+            if next.stage == Stage::Pruning { Outcome::Succeeded } else { Outcome::Open },
+        ));
+    }
+    revisions.extend(status.probations().map(|probation| (&probation.fallback, Outcome::Succeeded)));
+
+    for (revision, if_absent) in revisions {
+        let version = match attempt(turn.version(Some(revision)))? {
+            Ok(version) => version,
+            // A version that cannot be read any more must not keep the next one away.
+            Err(Report::Failed(_)) => continue,
+            Err(_) => return turn.version(Some(revision)).map(drop),
+        };
+        for job in of(turn, &version) {
+            if runs.find(&job.name, &job.inputs).is_some() {
+                continue;
+            }
+            let mut absent = JobRecord::new(job.name.clone(), job.inputs.clone(), 0);
+            if !job.is_suspended {
+                absent.outcome = if_absent;
+            }
+            let record = found(turn, &version, &job, &runs)?.unwrap_or(absent);
+            runs.put(record);
+        }
+    }
+    runs.serial = 1;
+    turn.changes.push(Change::BeginRuns(runs));
+    turn.pause = Duration::ZERO;
+    Ok(())
+}

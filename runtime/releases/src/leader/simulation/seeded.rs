@@ -1,0 +1,112 @@
+//! Stories that a seed makes up: good and broken versions, with incidents between the actions of their updates.
+//!
+//! `SAMPAN_SEEDS=FIRST..END` plays other seeds than the usual ones.
+
+use std::ops::Range;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::application::{Defect, Edition};
+use super::{Incident, Setup, Simulation};
+
+const SEEDS: Range<u64> = 0..100;
+
+/// Decides when which incident comes.
+pub(super) struct Fate {
+    random: StdRng,
+    is_site: bool,
+    /// How many incidents may still come.
+    budget: u32,
+}
+
+impl Fate {
+    /// The incident at this moment, if any. Most come right after something has changed.
+    pub(super) fn strike(&mut self, has_acted: bool) -> Option<Incident> {
+        if !self.random.random_ratio(1, if has_acted { 6 } else { 60 }) {
+            return None;
+        }
+        let incident = match self.random.random_range(0..10) {
+            0..=2 => return Some(Incident::Backup),
+            3 => Incident::LostResponse,
+            4 => Incident::NewLeader,
+            5 | 6 if self.is_site => Incident::Outage([3, 15, 90][self.random.random_range(0..3)]),
+            5..=7 => Incident::PowerCut,
+            _ => Incident::Restore(self.random.random_range(0..3)),
+        };
+        self.budget = self.budget.checked_sub(1)?;
+        Some(incident)
+    }
+}
+
+/// The version after another. A migration that fails is a new one, and so is its mend.
+fn successor(random: &mut StdRng, last: &Edition) -> Edition {
+    let defect = match random.random_range(0..10) {
+        0 | 1 => Defect::Web,
+        2 => Defect::LateWeb,
+        3 => Defect::Migration,
+        4 if last.has_hooks => Defect::PreHook,
+        5 if last.has_hooks => Defect::PostHook,
+        _ => Defect::None,
+    };
+    let migrates = [defect, last.defect].contains(&Defect::Migration) || random.random_ratio(2, 3);
+    Edition { number: last.number + 1, schema: last.schema + u64::from(migrates), defect, ..last.clone() }
+}
+
+fn play(setup: Setup, seed: u64) {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut simulation = Simulation::new(setup);
+    simulation.note(format!("seed {seed}"));
+    let mut edition = Edition { has_hooks: random.random(), has_ttl: random.random(), ..Edition::new(1) };
+    for _ in 0..4 {
+        let budget = random.random_range(0..4);
+        let own = StdRng::seed_from_u64(random.random());
+        simulation.fate = Some(Fate { random: own, is_site: setup.is_site, budget });
+        simulation.offer(&edition);
+        simulation.run_for(random.random_range(5..70));
+        // Otherwise the next version comes in the middle of this update.
+        if random.random_ratio(2, 3) {
+            simulation.fate = None;
+            simulation.settle();
+        }
+        edition = successor(&mut random, &edition);
+    }
+
+    // Whatever has happened, a good version gets ready.
+    simulation.fate = None;
+    simulation.settle();
+    let status =
+        simulation.install(&Edition { schema: edition.schema + 1, defect: Defect::None, ..edition.clone() });
+    assert_eq!(status.phase, "Ready", "{}", status.message);
+    assert_eq!(status.current.unwrap().bundle, edition.bundle());
+}
+
+fn play_all(setup: Setup) {
+    let chosen = std::env::var("SAMPAN_SEEDS").ok().map(|range| {
+        let (first, end) = range.split_once("..").unwrap();
+        first.parse().unwrap()..end.parse().unwrap()
+    });
+    for seed in chosen.unwrap_or(SEEDS) {
+        play(setup, seed);
+    }
+}
+
+#[test]
+fn a_server_keeps_the_invariants() {
+    play_all(Setup { is_site: false, copies_claims: false });
+}
+
+#[test]
+fn a_server_that_copies_claims_keeps_the_invariants() {
+    play_all(Setup { is_site: false, copies_claims: true });
+}
+
+#[test]
+fn a_site_keeps_the_invariants() {
+    play_all(Setup { is_site: true, copies_claims: false });
+}
+
+#[test]
+fn a_site_that_copies_claims_keeps_the_invariants() {
+    play_all(Setup { is_site: true, copies_claims: true });
+}

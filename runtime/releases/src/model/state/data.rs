@@ -1,0 +1,138 @@
+//! The copies of claims that rollbacks put back, what they have replaced, and what an update tells its user. Pure.
+
+use serde::{Deserialize, Serialize};
+
+use super::{PendingEvent, Revision, Status, Update};
+
+/// How many replaced directories, and how many remarks, a status lists.
+const MAX_LISTED: usize = 32;
+
+/// The copy of a release's claims from before an update.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DataCopy {
+    /// Its name on the nodes.
+    pub(crate) name: String,
+    pub(crate) claims: Vec<ClaimDirectory>,
+    /// The number of its update among the runs; 0 before version 0.7.
+    #[serde(default)]
+    pub(crate) serial: u64,
+    /// Whether a rollback has not put it back, so that it is left to the user.
+    #[serde(default, rename = "isKept", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_kept: bool,
+}
+
+/// A directory with the data of a claim.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClaimDirectory {
+    /// The claim as `NAMESPACE/NAME`.
+    pub(crate) claim: String,
+    pub(crate) node: String,
+    pub(crate) path: String,
+}
+
+/// What a claim had when a rollback put its copy back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeptData {
+    #[serde(flatten)]
+    pub(crate) directory: ClaimDirectory,
+    /// The version that was rolled back.
+    pub(crate) version: String,
+}
+
+/// Sentences about the latest update, which `bundle apply --wait` prints.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Remarks {
+    /// The digest of its bundle.
+    pub(crate) digest: String,
+    pub(crate) lines: Vec<String>,
+}
+
+/// The ends of the logs of the pods with which an update has failed. A rollback deletes these pods.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailureLogs {
+    pub(crate) version: String,
+    /// With the digest of the bundle, the number of the latest update says whether a failure has its logs.
+    pub(crate) digest: String,
+    pub(crate) serial: u64,
+    #[serde(default)]
+    pub(crate) containers: Vec<ContainerLog>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ContainerLog {
+    /// `NAMESPACE/POD/CONTAINER`.
+    pub(crate) name: String,
+    pub(crate) lines: Vec<String>,
+}
+
+impl Status {
+    /// The copy that a rollback of this update puts back.
+    pub(crate) fn copy_of(&self, update: &Update) -> Option<&DataCopy> {
+        self.copies.iter().find(|copy| update.copy.as_ref() == Some(&copy.name))
+    }
+
+    /// The copies that no rollback can need any more.
+    pub(crate) fn unneeded_copies(&self) -> Vec<&DataCopy> {
+        let unneeded = self.copies.iter().filter(|copy| {
+            let of_probations = self.probations().map(|probation| &probation.copy);
+            let mut needed = self.next.iter().map(|next| &next.copy).chain(of_probations);
+            !needed.any(|name| name.as_ref() == Some(&copy.name))
+        });
+        unneeded.collect()
+    }
+
+    /// Records that the rollback of an update leaves a claim as it is, and its copy too.
+    pub(crate) fn leave_claim(&mut self, update: &Update, claim: &str, why: &str) -> Vec<PendingEvent> {
+        for copy in self.copies.iter_mut().filter(|copy| update.copy.as_ref() == Some(&copy.name)) {
+            copy.is_kept = true;
+        }
+        let version = &update.revision.bundle.version;
+        let message = format!(
+            "The claim {claim} keeps the data of version {version}: {why}; 'sampan volume ls' lists the copies that are left"
+        );
+        self.remark(&update.revision, "ClaimNotRolledBack", message)
+    }
+
+    /// Records that the rollback of an update has put back a copy, which lacks the work of the Jobs since.
+    pub(crate) fn undo_runs(&mut self, update: &Update) {
+        let Some(serial) = self.copy_of(update).map(|copy| copy.serial) else { return };
+        if let Some(runs) = &mut self.runs {
+            runs.undo_since(serial.max(1));
+        }
+    }
+
+    /// Records that a rollback from `failed` has moved a claim's data to this directory. It can be repeated.
+    pub(crate) fn keep_data(&mut self, failed: &Revision, directory: ClaimDirectory) -> Vec<PendingEvent> {
+        if self.kept_data.iter().any(|kept| kept.directory == directory) {
+            return Vec::new();
+        }
+        let ClaimDirectory { claim, node, path } = &directory;
+        let version = failed.bundle.version.clone();
+        let message = format!(
+            "The claim {claim} has its data from before version {version} again; what it had since is kept in {path} on node {node}"
+        );
+        self.kept_data.insert(0, KeptData { directory, version });
+        self.kept_data.truncate(MAX_LISTED);
+        self.remark(failed, "ClaimRolledBack", message)
+    }
+
+    /// Adds a sentence about the update to a revision; returns its event unless it is known.
+    pub(crate) fn remark(
+        &mut self,
+        about: &Revision,
+        reason: &'static str,
+        message: String,
+    ) -> Vec<PendingEvent> {
+        let digest = &about.bundle.digest;
+        self.remarks.take_if(|remarks| remarks.digest != *digest);
+        let remarks =
+            self.remarks.get_or_insert_with(|| Remarks { digest: digest.clone(), lines: Vec::new() });
+        if remarks.lines.contains(&message) {
+            return Vec::new();
+        }
+        if remarks.lines.len() < MAX_LISTED {
+            remarks.lines.push(message.clone());
+        }
+        PendingEvent::warning(reason, message)
+    }
+}

@@ -1,0 +1,149 @@
+//! Takes a bundle that a user uploads to a server. It is verified with its Release's keys while it streams into the
+//! store, and then goes the way of one from a stick.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use futures::StreamExt as _;
+use http::StatusCode;
+use sampan_bundle::{Bundle, BundleError, Contents, Digest};
+use sampan_resources::{Budget, Consumer};
+use sampan_util::error::chain;
+use sampan_util::pipe::ChannelReader;
+use tokio::sync::{Mutex, mpsc};
+
+use super::inbox::Inbox;
+use crate::api::error::ReleaseError;
+use crate::api::{IfMissing, Release};
+use crate::machine::{Machine, blocking};
+use crate::model::state::Permission;
+
+/// How long the client may be silent, and how long the server may take to hand the bundle to its Release.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The memory for the pieces on their way, and for a table of contents, in bytes.
+const MEMORY: u64 = 2 << 20;
+
+/// Why an upload was refused.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct UploadError {
+    /// The status of the response.
+    pub code: StatusCode,
+    message: String,
+}
+
+impl UploadError {
+    fn new(code: StatusCode, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+}
+
+impl From<BundleError> for UploadError {
+    fn from(error: BundleError) -> Self {
+        let code = match error {
+            BundleError::DiskFull(_) => StatusCode::INSUFFICIENT_STORAGE,
+            _ => StatusCode::BAD_REQUEST,
+        };
+        Self::new(code, format!("the bundle was rejected: {}", chain(&error)))
+    }
+}
+
+fn unavailable(error: &dyn std::error::Error) -> UploadError {
+    UploadError::new(StatusCode::SERVICE_UNAVAILABLE, chain(error))
+}
+
+/// A server's side of uploads.
+pub struct Uploads {
+    client: kube::Client,
+    machine: Arc<Machine>,
+    /// Held during an upload: two would each count on the same free space.
+    turn: Mutex<()>,
+}
+
+impl Uploads {
+    /// The client must have all permissions.
+    #[must_use]
+    pub fn new(client: kube::Client, machine: Machine) -> Self {
+        Self { client, machine: Arc::new(machine), turn: Mutex::default() }
+    }
+
+    /// Stores the bundle in a request's body, and returns it once the Release with this name has it.
+    ///
+    /// # Errors
+    /// See [`UploadError`]. Nothing is stored of a bundle whose signature, name or version is refused.
+    pub async fn receive(
+        &self,
+        name: &str,
+        permission: Permission,
+        body: Body,
+    ) -> Result<Bundle, UploadError> {
+        let release = match Release::open(&self.client, name, IfMissing::Fail).await {
+            Err(error @ ReleaseError::NotFound) => {
+                return Err(UploadError::new(StatusCode::NOT_FOUND, chain(&error)));
+            }
+            opened => opened.map_err(|error| unavailable(&error))?,
+        };
+        let keys = super::follow::keys(&release).await.map_err(|error| {
+            UploadError::new(
+                StatusCode::CONFLICT,
+                format!("the Release has no key to verify a bundle: {}", chain(&error)),
+            )
+        })?;
+        let busy = |_| UploadError::new(StatusCode::CONFLICT, "another bundle is being uploaded");
+        let _turn = self.turn.try_lock().map_err(busy)?;
+        let lease = Budget::default().acquire(Consumer::Files, MEMORY, TIMEOUT).await;
+        let _lease = lease.map_err(|refusal| unavailable(&refusal))?;
+
+        let (sender, pieces) = mpsc::channel(2);
+        let machine = Arc::clone(&self.machine);
+        let expected = name.to_owned();
+        let stored = blocking(move || {
+            let inbox = Inbox::new(&machine.data_dir);
+            let mut admit =
+                |digest, contents: &Contents| admit(&inbox, &expected, digest, contents, permission);
+            let bundle = machine.store().receive(&mut ChannelReader::new(pieces), &keys, &mut admit)?;
+            inbox.offer(&bundle, permission).map_err(BundleError::from)?;
+            Ok::<_, UploadError>(bundle)
+        });
+        // If the body breaks off, the store finds the bundle incomplete.
+        let forward = async move {
+            let mut body = body.into_data_stream();
+            while let Ok(Some(Ok(piece))) = tokio::time::timeout(TIMEOUT, body.next()).await
+                && sender.send(piece).await.is_ok()
+            {}
+        };
+        let (stored, ()) = futures::future::join(stored, forward).await;
+        let bundle = stored.map_err(|error| unavailable(&error))??;
+
+        let inbox = Inbox::new(&self.machine.data_dir);
+        let taken = async {
+            while inbox.has_offer(name) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let late = |_| {
+            UploadError::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                "the bundle is stored, but the Release does not have it yet",
+            )
+        };
+        tokio::time::timeout(TIMEOUT, taken).await.map_err(late)?;
+        Ok(bundle)
+    }
+}
+
+fn admit(
+    inbox: &Inbox,
+    release: &str,
+    digest: Digest,
+    contents: &Contents,
+    permission: Permission,
+) -> Result<(), UploadError> {
+    if contents.name != release {
+        let message = format!("the bundle is named {:?}, but this Release is for {release:?}", contents.name);
+        return Err(UploadError::new(StatusCode::BAD_REQUEST, message));
+    }
+    let checked = inbox.check_contents(digest, contents, permission);
+    checked.map_err(|error| UploadError::new(StatusCode::CONFLICT, error.to_string()))
+}
