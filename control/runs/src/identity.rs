@@ -26,9 +26,15 @@ pub struct Run {
     /// Which of them it is: the scheduled time, or the name of a Job or hook with a digest of its inputs.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
+    /// The name of its Job, or of a Pod without one. A copy under another name is not this run.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub object: String,
     /// The number of the update that asks for it. A run with a higher number than the node knows is a new one.
     #[serde(skip_serializing_if = "is_zero")]
     pub serial: u64,
+    /// The number of an earlier update whose run has an unknown outcome. If that has succeeded, so has this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resumes: Option<u64>,
     /// From when it may have been started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub due: Option<Timestamp>,
@@ -89,22 +95,24 @@ impl Run {
     /// The prefix of the series of a single Job.
     pub const OF_JOB: &str = "job/";
 
-    /// The run in the annotation of a Job or a pod.
+    /// The run that a Job is, or a Pod without one.
     pub fn of(object: &Value) -> Option<Self> {
-        Self::parse(meta::ObjectMeta::of(object).annotation(ANNOTATION)?)
+        let metadata = meta::ObjectMeta::of(object);
+        Self::parse(metadata.annotation(ANNOTATION)?, metadata.name())
     }
 
-    /// The run in such an annotation.
-    pub fn parse(annotation: &str) -> Option<Self> {
-        serde_json::from_str(annotation).ok()
+    /// The run in the annotation of the object with this name.
+    pub fn parse(annotation: &str, object: &str) -> Option<Self> {
+        serde_json::from_str(annotation).ok().filter(|run: &Self| run.object == object)
     }
 
     /// Makes a Job, or a Pod that is not retried, this run.
     pub fn annotate(&self, object: &mut Value) {
+        let run = Self { object: meta::ObjectMeta::of(object).name().to_owned(), ..self.clone() };
         let annotation = if object.get("kind").is_some_and(|kind| kind == "Pod") {
-            Attempt { retries: Some(0), ..Attempt::new(self.clone()) }.annotation()
+            Attempt { retries: Some(0), ..Attempt::new(run) }.annotation()
         } else {
-            serde_json::to_string(self).unwrap_or_default()
+            serde_json::to_string(&run).unwrap_or_default()
         };
         meta::set_annotation(object, ANNOTATION, &annotation);
     }
@@ -121,9 +129,9 @@ impl Attempt {
         Self { run, index: None, completions: 1, parallelism: 1, retries: None }
     }
 
-    /// The attempt in a pod's annotation.
-    pub fn parse(annotation: &str) -> Option<Self> {
-        serde_json::from_str(annotation).ok()
+    /// The attempt in the annotation of a pod. `object` is the name of its Job, or else its own.
+    pub fn parse(annotation: &str, object: &str) -> Option<Self> {
+        serde_json::from_str(annotation).ok().filter(|attempt: &Self| attempt.run.object == object)
     }
 
     /// The value of that annotation.
@@ -184,12 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_carries_its_run_and_has_no_retries() {
+    fn a_pod_carries_its_run_and_has_no_retries_and_its_copy_has_no_run() {
         let run = Run { series: "release/a".into(), name: "seed".into(), serial: 3, ..Run::default() };
-        let mut pod = json!({"kind": "Pod", "metadata": {}});
+        let mut pod = json!({"kind": "Pod", "metadata": {"name": "seed"}});
         run.annotate(&mut pod);
-        let attempt = Attempt::parse(pod["metadata"]["annotations"][ANNOTATION].as_str().unwrap()).unwrap();
-        assert_eq!(attempt, Attempt { retries: Some(0), ..Attempt::new(run.clone()) });
-        assert_eq!(Run::of(&pod), Some(run));
+        let annotation = pod["metadata"]["annotations"][ANNOTATION].as_str().unwrap();
+        let attempt = Attempt::parse(annotation, "seed").unwrap();
+        assert!(attempt.run.is(&run) && attempt.retries == Some(0));
+        assert_eq!(Run::of(&pod), Some(attempt.run));
+        assert_eq!(Attempt::parse(annotation, "debug"), None);
     }
 }

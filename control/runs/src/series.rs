@@ -35,14 +35,26 @@ pub struct Series {
 pub struct History {
     /// When its records begin, if earlier ones were lost.
     since: Option<Timestamp>,
+    /// Whether that is only the earliest possible time, because the clock was behind.
+    is_provisional: bool,
     /// The names of the copies of claims that it has put back, the latest first.
     put_back: Vec<String>,
 }
 
 impl History {
-    /// The history of a node that has no records from before this time.
-    pub fn since(time: Timestamp) -> Self {
-        Self { since: Some(time), put_back: Vec::new() }
+    /// The history of a node that has no records from before now, when a backup of this time is restored.
+    pub fn after_restore(backup: Timestamp, now: Timestamp) -> Self {
+        Self { since: Some(now.max(backup)), is_provisional: now < backup, put_back: Vec::new() }
+    }
+
+    /// Dates the beginning of the records once the clock can be right. Returns whether that has happened now.
+    pub fn follow_clock(&mut self, now: Timestamp) -> bool {
+        let is_due = self.is_provisional && self.since <= Some(now);
+        if is_due {
+            self.since = Some(now);
+            self.is_provisional = false;
+        }
+        is_due
     }
 
     /// Records that a copy is put back, which ends its update here.
@@ -180,12 +192,21 @@ impl Series {
         if run.copy.as_ref().is_some_and(|copy| history.was_put_back(copy)) {
             return Admission::Refuse(Refusal::RolledBack);
         }
-        // A record with a higher serial is of an update that a restore has made the servers forget.
-        let known =
-            self.runs.iter().rposition(|one| one.run.name == run.name && one.run.serial >= run.serial);
+        let is_resumed = |earlier: &&RunRecord| {
+            earlier.run.name == run.name
+                && run.resumes.is_some_and(|first| (first..run.serial).contains(&earlier.run.serial))
+        };
+        let mut verdicts = self.runs.iter().filter(is_resumed).map(|earlier| earlier.admit(attempt, pod));
+        if let Some(verdict) =
+            verdicts.find(|it| matches!(it, Admission::Wait | Admission::Refuse(Refusal::Succeeded(_))))
+        {
+            return verdict;
+        }
+
+        let known = self.position(run);
         let admission = match known.and_then(|position| self.runs.get(position)) {
             Some(record) => record.admit(attempt, pod),
-            None => self.admit_unknown(run, history.since, now),
+            None => admit_unknown(run, history.since, now),
         };
         if admission != Admission::Begin {
             return admission;
@@ -193,7 +214,7 @@ impl Series {
 
         let mut record = match known {
             Some(position) => self.runs.remove(position),
-            None => RunRecord { run: run.clone(), attempts: Vec::new() },
+            None => RunRecord { run: Run { object: String::new(), ..run.clone() }, attempts: Vec::new() },
         };
         record.attempts.push(AttemptRecord {
             pod: pod.to_owned(),
@@ -212,34 +233,43 @@ impl Series {
             self.runs.retain(|other| !is_undone(&other.run));
         }
         self.runs.push(record);
-        self.forget_oldest(run);
+        self.forget_oldest(run, now);
         admission
     }
 
-    fn admit_unknown(&self, run: &Run, since: Option<Timestamp>, now: Timestamp) -> Admission {
-        let Some(due) = run.due else { return Admission::Begin };
-        // A beginning in the future may be from a clock that was ahead, and must stop no schedule. If the run is in the
-        // future too, it is the present clock that is behind.
-        let is_clock_behind = due.duration_since(now) > MAX_SKEW;
-        let since = since.filter(|since| due < *since && (*since <= now || is_clock_behind));
-        let forgotten = self.forgotten.filter(|forgotten| due <= *forgotten && *forgotten <= now);
-        match since.or(forgotten) {
-            Some(beginning) => Admission::Refuse(Refusal::InDoubt(beginning)),
-            None => Admission::Begin,
-        }
+    fn position(&self, run: &Run) -> Option<usize> {
+        // A record with a higher serial is of an update that a restore has made the servers forget.
+        self.runs.iter().rposition(|one| one.run.name == run.name && one.run.serial >= run.serial)
     }
 
-    fn forget_oldest(&mut self, newest: &Run) {
+    /// Decides about a pod that is new to the node: a restore may have brought it back after its success, or its run may be
+    /// older than the record. Later that says nothing, because newer runs pass a pod that waits for its image.
+    pub fn recall(&self, attempt: &Attempt, pod: &str, now: Timestamp) -> Option<Refusal> {
+        if let Some(record) = self.position(&attempt.run).and_then(|position| self.runs.get(position)) {
+            let own = record.attempts.iter().find(|own| own.pod == pod && own.end == Some(End::Succeeded))?;
+            return Some(Refusal::Succeeded(own.started));
+        }
+        let due = attempt.run.due?;
+        // A time in the future is from a clock that was ahead.
+        self.forgotten.filter(|forgotten| due <= *forgotten && *forgotten <= now).map(Refusal::InDoubt)
+    }
+
+    fn forget_oldest(&mut self, newest: &Run, now: Timestamp) {
         let is_scheduled = newest.series.starts_with(Run::OF_CRON_JOB);
         let limit = if is_scheduled { MAX_SCHEDULED_RUNS } else { MAX_RUNS };
-        if self.runs.len() <= limit {
-            return;
-        }
+        // After a jump back of the clock, the runs until then must not displace those whose times will come again.
+        let is_ahead = |record: &RunRecord| is_scheduled && record.run.due > Some(now);
         let has_ended = |record: &RunRecord| record.attempts.iter().all(|attempt| attempt.end.is_some());
-        let Some(oldest) = self.runs.iter().position(has_ended) else { return };
-        let record = self.runs.remove(oldest);
-        if is_scheduled {
-            self.forgotten = record.run.due;
+        for ahead in [false, true] {
+            while self.runs.iter().filter(|record| is_ahead(record) == ahead).count() > limit {
+                let oldest =
+                    self.runs.iter().position(|record| is_ahead(record) == ahead && has_ended(record));
+                let Some(oldest) = oldest else { break };
+                let record = self.runs.remove(oldest);
+                if is_scheduled && !ahead {
+                    self.forgotten = record.run.due;
+                }
+            }
         }
     }
 
@@ -261,13 +291,6 @@ impl Series {
             .map(|attempt| attempt.pod.as_str())
     }
 
-    /// When the pod with this UID has begun, if it has succeeded.
-    pub fn success_of(&self, pod: &str) -> Option<Timestamp> {
-        let mut attempts = self.runs.iter().flat_map(|record| &record.attempts);
-        let own = attempts.find(|attempt| attempt.pod == pod && attempt.end == Some(End::Succeeded))?;
-        Some(own.started)
-    }
-
     /// Whether an attempt has not ended.
     pub fn is_running(&self) -> bool {
         self.runs.iter().flat_map(|record| &record.attempts).any(|attempt| attempt.end.is_none())
@@ -277,6 +300,17 @@ impl Series {
     pub fn forget_copy(&mut self, copy: &str) {
         self.runs.retain(|record| record.run.copy.as_deref() != Some(copy));
     }
+}
+
+fn admit_unknown(run: &Run, since: Option<Timestamp>, now: Timestamp) -> Admission {
+    let Some((due, since)) = run.due.zip(since) else { return Admission::Begin };
+    // A beginning in the future may be from a clock that was ahead, and must stop no schedule. If the run is in the future
+    // too, it is the present clock that is behind.
+    let is_clock_behind = due.duration_since(now) > MAX_SKEW;
+    if due < since && (since <= now || is_clock_behind) {
+        return Admission::Refuse(Refusal::InDoubt(since));
+    }
+    Admission::Begin
 }
 
 impl RunRecord {
@@ -413,30 +447,72 @@ mod tests {
     fn a_run_from_before_the_record_is_in_doubt_unless_a_wrong_clock_has_dated_the_record() {
         let mut series = Series::default();
         assert_eq!(
-            series.admit(&scheduled(1), "a", &History::since(at(5)), at(6)),
+            series.admit(&scheduled(1), "a", &History::after_restore(at(0), at(5)), at(6)),
             Admission::Refuse(Refusal::InDoubt(at(5)))
         );
         assert_eq!(
-            series.admit(&scheduled(400), "a", &History::since(at(500)), at(6)),
+            series.admit(&scheduled(400), "a", &History::after_restore(at(0), at(500)), at(6)),
             Admission::Refuse(Refusal::InDoubt(at(500)))
         );
-        assert_eq!(series.admit(&scheduled(1), "a", &History::since(at(500)), at(6)), Admission::Begin);
+        assert_eq!(
+            series.admit(&scheduled(1), "a", &History::after_restore(at(0), at(500)), at(6)),
+            Admission::Begin
+        );
+    }
 
+    #[test]
+    fn a_restore_without_a_clock_is_dated_when_the_clock_is_set() {
+        let mut history = History::after_restore(at(100), at(0));
+        assert!(
+            !history.follow_clock(at(1)) && history.follow_clock(at(200)) && !history.follow_clock(at(300))
+        );
+        let admit = |minute| Series::default().admit(&scheduled(minute), "a", &history, at(300));
+        assert_eq!(
+            [admit(150), admit(250)],
+            [Admission::Refuse(Refusal::InDoubt(at(200))), Admission::Begin]
+        );
+    }
+
+    #[test]
+    fn a_forgotten_run_is_in_doubt_unless_its_pod_has_been_waiting() {
         let mut series = Series::default();
+        assert_eq!(series.recall(&scheduled(99), "waits", at(99)), None);
         for minute in 100..140 {
             play(&mut series, &scheduled(minute), &minute.to_string(), End::Succeeded, minute);
         }
         assert_eq!(series.runs.len(), MAX_SCHEDULED_RUNS);
-        assert_eq!(
-            series.admit(&scheduled(100), "a", &History::default(), at(140)),
-            Admission::Refuse(Refusal::InDoubt(at(123)))
-        );
-        // The clock has been ahead.
-        for minute in 20..140 {
-            assert_eq!(
-                play(&mut series, &scheduled(minute), &format!("again {minute}"), End::Succeeded, minute),
-                Admission::Begin
-            );
+        assert_eq!(series.recall(&scheduled(100), "a", at(140)), Some(Refusal::InDoubt(at(123))));
+        assert_eq!(series.recall(&scheduled(130), "130", at(140)), Some(Refusal::Succeeded(at(130))));
+        assert_eq!(play(&mut series, &scheduled(99), "waits", End::Succeeded, 140), Admission::Begin);
+    }
+
+    #[test]
+    fn after_a_jump_back_a_schedule_goes_on_and_repeats_none_of_its_last_runs() {
+        let mut series = Series::default();
+        for minute in 100..140 {
+            play(&mut series, &scheduled(minute), &minute.to_string(), End::Succeeded, minute);
+        }
+        for minute in 20..150 {
+            let pod = format!("again {minute}");
+            assert_eq!(series.recall(&scheduled(minute), &pod, at(minute)), None);
+            let admission = play(&mut series, &scheduled(minute), &pod, End::Succeeded, minute);
+            assert_eq!(admission == Admission::Begin, !(124..140).contains(&minute), "{minute}");
+        }
+        assert_eq!(series.runs.len(), MAX_SCHEDULED_RUNS);
+    }
+
+    #[test]
+    fn a_run_with_an_unknown_outcome_is_repeated_only_if_it_has_failed() {
+        for (end, expected) in
+            [(End::Succeeded, Admission::Refuse(Refusal::Succeeded(at(1)))), (End::Failed, Admission::Begin)]
+        {
+            let attempt = |serial, resumes| Attempt {
+                retries: Some(0),
+                ..Attempt::new(Run { serial, resumes, ..Run::default() })
+            };
+            let mut series = Series::default();
+            play(&mut series, &attempt(2, None), "a", end, 1);
+            assert_eq!(play(&mut series, &attempt(3, Some(2)), "b", End::Succeeded, 2), expected);
         }
     }
 

@@ -57,15 +57,18 @@ struct Stored {
 
 /// The attempt that a pod is, if it belongs to a run.
 pub fn attempt_of(pod: &Pod) -> Option<Attempt> {
-    Attempt::parse(pod.annotations().get(sampan_runs::ANNOTATION)?)
+    let annotation = pod.annotations().get(sampan_runs::ANNOTATION)?;
+    let job =
+        pod.owner_references().iter().find(|owner| owner.controller == Some(true) && owner.kind == "Job");
+    Attempt::parse(annotation, job.map_or(spec::name(pod), |job| &job.name))
 }
 
-/// Begins the record anew at this time, because it does not match the data, or the machine has none. Runs that were due
-/// before are in doubt. The node must not run.
-pub fn begin_anew(paths: &Paths, now: Timestamp) -> io::Result<()> {
+/// Begins the record anew at the restore of a backup of this time, because it does not match the data, or the machine has
+/// none. Runs that were due before now are in doubt. The node must not run.
+pub fn begin_anew(paths: &Paths, backup: Timestamp) -> io::Result<()> {
     let directory = paths.runs();
     file::make_private_dir(&directory)?;
-    kept::write_json(&directory.join(HISTORY), &History::since(now))?;
+    kept::write_json(&directory.join(HISTORY), &History::after_restore(backup, Timestamp::now()))?;
     for name in series_files(&directory) {
         std::fs::remove_file(directory.join(name))?;
     }
@@ -124,6 +127,7 @@ impl RunRecords {
 
     fn decide(&self, pod: &Pod, attempt: &Attempt) -> Admission {
         let name = file_name(spec::namespace(pod), &attempt.run);
+        self.follow_clock();
         let mut state = self.state.lock();
         let mut stored = state.files.get(&name).cloned().unwrap_or_default();
         let admission = stored.series.admit(attempt, spec::uid(pod), &state.history, Timestamp::now());
@@ -137,10 +141,18 @@ impl RunRecords {
         admission
     }
 
-    /// When this very pod has begun, if it has succeeded.
-    pub fn success_of(&self, pod: &Pod, attempt: &Attempt) -> Option<Timestamp> {
+    /// See [`History::follow_clock`]. The caller then has to [`Self::save`].
+    pub fn follow_clock(&self) -> bool {
+        let mut state = self.state.lock();
+        let has_changed = state.history.follow_clock(Timestamp::now());
+        state.unsaved.extend(has_changed.then(|| HISTORY.to_owned()));
+        has_changed
+    }
+
+    /// See [`Series::recall`].
+    pub fn recall(&self, pod: &Pod, attempt: &Attempt) -> Option<Refusal> {
         let name = file_name(spec::namespace(pod), &attempt.run);
-        self.state.lock().files.get(&name)?.series.success_of(spec::uid(pod))
+        self.state.lock().files.get(&name)?.series.recall(attempt, spec::uid(pod), Timestamp::now())
     }
 
     /// Whether a pod's attempt has begun, and its end is not known.
@@ -262,7 +274,7 @@ mod tests {
         records.save();
         assert!(RunRecords::open(&paths).was_put_back("copy"));
 
-        begin_anew(&paths, Timestamp::now()).unwrap();
+        begin_anew(&paths, Timestamp::UNIX_EPOCH).unwrap();
         assert!(!RunRecords::open(&paths).was_put_back("copy"));
         assert!(matches!(again(), Admission::Refuse(Refusal::InDoubt(_))));
     }

@@ -1,5 +1,6 @@
 //! What a Job's pods tell their nodes about its run; see [`sampan_runs`].
 
+use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use sampan_runs::{ANNOTATION, Attempt, RECORDED, Run};
 
@@ -10,25 +11,42 @@ fn annotation<'a>(job: &'a Job, key: &str) -> Option<&'a String> {
     job.metadata.annotations.as_ref()?.get(key)
 }
 
+fn name(job: &Job) -> &str {
+    job.metadata.name.as_deref().unwrap_or_default()
+}
+
+/// The run as which a Job was applied, until its outcome is recorded. A Job that needs pods after that is a user's copy.
+fn applied(job: &Job) -> Option<Run> {
+    let unrecorded = annotation(job, ANNOTATION).filter(|_| annotation(job, RECORDED).is_none())?;
+    Run::parse(unrecorded, name(job))
+}
+
 /// Whether whoever has applied a Job has yet to record its outcome.
 pub(super) fn awaits_record(job: &Job) -> bool {
-    annotation(job, ANNOTATION).is_some() && annotation(job, RECORDED).is_none()
+    applied(job).is_some()
+}
+
+/// The run of a CronJob that a Job is. A copy under another name is none.
+fn scheduled(job: &Job) -> Option<Run> {
+    let time = annotation(job, SCHEDULED)?;
+    let due: Timestamp = time.parse().ok()?;
+    let cron_job = name(job).strip_suffix(&format!("-{}", due.as_second() / 60))?;
+    let series = format!("{}{cron_job}", Run::OF_CRON_JOB);
+    Some(Run { series, name: time.clone(), due: Some(due), ..Run::default() })
 }
 
 fn run(job: &Job) -> Run {
-    let name = job.metadata.name.as_deref().unwrap_or_default();
-    if let Some(time) = annotation(job, SCHEDULED)
-        && let Some((cron_job, _)) = name.rsplit_once('-')
-    {
-        let series = format!("{}{cron_job}", Run::OF_CRON_JOB);
-        return Run { series, name: time.clone(), due: time.parse().ok(), ..Run::default() };
+    let object = name(job).to_owned();
+    if let Some(run) = scheduled(job) {
+        return Run { object, ..run };
     }
 
-    // A Job that needs pods after its outcome was recorded is a user's copy, and so a run of its own.
-    let applied = annotation(job, ANNOTATION).filter(|_| awaits_record(job)).and_then(|run| Run::parse(run));
-    let mut run = applied.unwrap_or_else(|| {
+    // Only a Release creates a Job again without a user's wish.
+    let of_release = applied(job).filter(|run| run.series.starts_with(Run::OF_RELEASE));
+    let mut run = of_release.unwrap_or_else(|| {
         let series = format!("{}{}", Run::OF_JOB, job.metadata.uid.as_deref().unwrap_or_default());
-        Run { series, due: job.metadata.creation_timestamp.as_ref().map(|time| time.0), ..Run::default() }
+        let due = job.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        Run { series, object, due, ..Run::default() }
     });
     let status = job.status.as_ref();
     let conditions = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
@@ -64,8 +82,7 @@ mod tests {
     use super::*;
 
     fn job(uid: &str, annotations: Value, spec: Value) -> Job {
-        let metadata =
-            json!({"name": "day-end-29000000", "uid": uid, "generation": 1, "annotations": annotations});
+        let metadata = json!({"name": "day-end-60", "uid": uid, "generation": 1, "annotations": annotations});
         let mut job = json!({"metadata": metadata, "spec": spec});
         job["spec"]["template"] = json!({});
         serde_json::from_value(job).unwrap()
@@ -73,17 +90,23 @@ mod tests {
 
     #[test]
     fn jobs_are_one_run_by_their_schedule_or_their_applier_and_not_by_their_name() {
-        let applied = r#"{"series":"release/a","name":"seed","serial":2}"#;
+        let applied = |series: &str, object: &str| json!({"series": series, "object": object}).to_string();
         for (annotations, is_one_run) in [
-            (json!({SCHEDULED: "2027-01-01T22:00:00Z"}), true),
-            (json!({ANNOTATION: applied}), true),
-            (json!({ANNOTATION: applied, RECORDED: "true"}), false),
+            (json!({SCHEDULED: "1970-01-01T01:00:00Z"}), true),
+            (json!({SCHEDULED: "1970-01-01T02:00:00Z"}), false),
+            (json!({ANNOTATION: applied("release/a", "day-end-60")}), true),
+            (json!({ANNOTATION: applied("release/a", "day-end-60"), RECORDED: "true"}), false),
+            (json!({ANNOTATION: applied("release/a", "original")}), false),
+            (json!({ANNOTATION: applied("job/a", "day-end-60")}), false),
             (json!({}), false),
         ] {
             let [one, other] = ["a", "b"].map(|uid| run(&job(uid, annotations.clone(), json!({}))));
             assert_eq!(one.is(&other), is_one_run, "{annotations}");
         }
-        assert_eq!(run(&job("a", json!({SCHEDULED: "x"}), json!({}))).series, "cronjob/day-end");
+        assert_eq!(
+            run(&job("a", json!({SCHEDULED: "1970-01-01T01:00:00Z"}), json!({}))).series,
+            "cronjob/day-end"
+        );
     }
 
     #[test]

@@ -318,7 +318,8 @@ fn a_job_that_has_ended_goes_after_its_time() {
 #[test]
 fn an_applied_job_outlasts_its_time_until_its_outcome_is_recorded() {
     let mut world = World::new(json!({"completions": 1, "ttlSecondsAfterFinished": 0}));
-    world.job.metadata.annotations = Some([(sampan_runs::ANNOTATION.into(), "{}".into())].into());
+    world.job.metadata.annotations =
+        Some([(sampan_runs::ANNOTATION.into(), r#"{"object":"j"}"#.into())].into());
     world.settle();
     world.end(0, |_| true);
     world.settle();

@@ -130,9 +130,10 @@ impl Observed<'_> {
             let has_pods = own.any(|pod| {
                 self.report.has(pod.metadata.uid.as_ref()) || node_of(pod).is_some_and(|other| other != node)
             });
-            // If both Jobs of a run have reached the node, it has started the pods of only one.
+            // If both Jobs of a run have reached the node, the one whose pod it has started stays.
             let is_namesake = |one: &&Job| one.metadata.name == held.metadata.name;
-            let has_lost = reported_jobs.iter().filter(is_namesake).any(|one| self.has_started(one));
+            let has_rival = reported_jobs.iter().filter(is_namesake).any(|one| self.has_started(one));
+            let has_lost = has_rival && !self.has_started(held);
             if !is_known && (has_lost || !has_pods) && !job::alone::has_ended(held) {
                 plan.remove_jobs.push(Arc::clone(held));
             }

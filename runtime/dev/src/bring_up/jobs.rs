@@ -40,11 +40,9 @@ pub(super) async fn apply(
         }
     }
 
-    // No earlier run has this series, so the node starts this one.
-    let series = format!("{}{}", Run::OF_JOB, sampan_api::meta::random_suffix(12));
     let record = JobRecord::new(sampan_runs::job_name(job), inputs, 1);
     let mut job = job.clone();
-    record.run(&series).annotate(&mut job);
+    record.run(Run::OF_JOB).annotate(&mut job);
     let is_replaced = live.is_some();
     if is_replaced {
         applier.delete(target).await?;

@@ -25,12 +25,12 @@ pub async fn admit(context: &Context, pod: &Pod) -> Result<(), Verdict> {
     Err(refuse(context, pod, &attempt, refusal))
 }
 
-/// The verdict on a pod that has succeeded here, and that a restore has brought back as unfinished. Its containers are gone,
-/// so it would otherwise count as lost.
+/// The verdict on a pod that is new to the node, if the record has one. A pod that has succeeded here, and that a restore
+/// has brought back as unfinished, would otherwise count as lost.
 pub fn recall(context: &Context, pod: &Pod) -> Option<Verdict> {
     let attempt = attempt_of(pod)?;
-    let started = context.runs.success_of(pod, &attempt)?;
-    Some(refuse(context, pod, &attempt, Refusal::Succeeded(started)))
+    let refusal = context.runs.recall(pod, &attempt)?;
+    Some(refuse(context, pod, &attempt, refusal))
 }
 
 fn refuse(context: &Context, pod: &Pod, attempt: &Attempt, refusal: Refusal) -> Verdict {

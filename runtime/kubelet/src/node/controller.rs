@@ -286,6 +286,9 @@ impl NodeController {
         let damage = config.damage.as_ref().map(|findings| findings()).unwrap_or_default();
         observed.splice(0..0, conditions::data_damaged(&damage));
         observed.splice(0..0, conditions::unset_clock(Timestamp::now()));
+        if self.context.runs.follow_clock() {
+            crate::act::run::save(&self.context.runs).await;
+        }
         observed.splice(0..0, self.context.data_plan.lock().condition.clone());
         if let Some(problem) = config.stall.as_ref().and_then(|stall| stall()) {
             // The calls below might wait for what is stuck. A patch leaves the rest of the status as it is.

@@ -197,15 +197,13 @@ impl Target {
         Ok(())
     }
 
-    /// Begins the node's record of runs anew if the machine has none, or if it would name work that the restored data lacks.
+    /// Begins the node's record of runs anew on a new machine, or if it would name work that the restored data lacks.
     pub(super) fn restart_runs(&self, survey: &Survey, staged: Option<&Staged>) -> std::io::Result<()> {
         let paths = Paths::new(&self.machine.data_dir.join("kubelet"));
-        if paths.runs().exists() && !staged.is_some_and(Staged::has_claims) {
+        if paths.runs().exists() && !self.is_successor && !staged.is_some_and(Staged::has_claims) {
             return Ok(());
         }
-        // The clock of a new machine may not be set yet.
-        let now = jiff::Timestamp::now().max(survey.summary.created.unwrap_or_default());
-        sampan_kubelet::runs::begin_anew(&paths, now)
+        sampan_kubelet::runs::begin_anew(&paths, survey.summary.created.unwrap_or_default())
     }
 
     fn directories(&self) -> ClaimDirectories {
