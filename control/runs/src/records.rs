@@ -5,7 +5,7 @@ use sampan_readiness::Readiness;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::identity::{ANNOTATION, RECORDED, Run};
+use crate::identity::{RECORDED, Run};
 
 /// How many runs are remembered beside those that a version may still need.
 const MAX_SPARE_RECORDS: usize = 32;
@@ -35,6 +35,12 @@ pub struct JobRecord {
     /// The UID of a Job that was found, and so carries no identity of this record's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     found: Option<String>,
+    /// See [`Run::resumes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    resumes: Option<u64>,
+    /// Whether a version without this run has been installed since.
+    #[serde(default, rename = "isRetired", skip_serializing_if = "std::ops::Not::not")]
+    pub is_retired: bool,
     /// What has become of it.
     pub outcome: Outcome,
     /// The number of the latest update when its end was recorded.
@@ -101,7 +107,30 @@ fn outcome(job: &Value) -> Outcome {
 impl JobRecord {
     /// The record of a run that the update with this number asks for.
     pub fn new(job: String, inputs: String, serial: u64) -> Self {
-        Self { job, inputs, serial, found: None, outcome: Outcome::Open, ended: None, cause: String::new() }
+        Self {
+            job,
+            inputs,
+            serial,
+            found: None,
+            resumes: None,
+            is_retired: false,
+            outcome: Outcome::Open,
+            ended: None,
+            cause: String::new(),
+        }
+    }
+
+    /// The record of the run that follows this one, in the update with this number.
+    #[must_use]
+    pub fn successor(&self, serial: u64) -> Self {
+        let is_unknown = self.outcome == Outcome::Open && !self.is_found();
+        let resumes = is_unknown.then(|| self.resumes.unwrap_or(self.serial));
+        Self { resumes, ..Self::new(self.job.clone(), self.inputs.clone(), serial) }
+    }
+
+    /// Whether its Job is one that somebody else has created.
+    pub fn is_found(&self) -> bool {
+        self.found.is_some()
     }
 
     /// The record of a live Job that somebody else has created with these inputs.
@@ -115,7 +144,7 @@ impl JobRecord {
     /// The run's identity in a series.
     pub fn run(&self, series: &str) -> Run {
         let name = format!("{}/{}", self.job, self.inputs);
-        Run { series: series.to_owned(), name, serial: self.serial, ..Run::default() }
+        Run { series: series.to_owned(), name, serial: self.serial, resumes: self.resumes, ..Run::default() }
     }
 
     /// Whether a live Job is this run's.
@@ -159,6 +188,16 @@ impl JobRecord {
         }
     }
 
+    /// The record of a live Job that a user has made again, if it has succeeded and this run has not.
+    pub fn mended_by(&self, live: &Value) -> Option<Self> {
+        let is_other_run = Run::of(live).is_some_and(|run| run.name != self.run("").name);
+        let is_mend =
+            self.outcome != Outcome::Succeeded && outcome(live) == Outcome::Succeeded && !is_other_run;
+        // A run that is undone, or that waits for the name, may still find its earlier Job there.
+        let is_left = self.outcome == Outcome::Undone || ObjectMeta::of(live).is_deleting();
+        (is_mend && !is_left).then(|| Self::of_found(live, self.inputs.clone(), &[]))
+    }
+
     /// The verdict on the run, given what the API has under its Job's name.
     pub fn readiness(&self, live: Option<&Value>, pods: &[Value]) -> Readiness {
         match (self.outcome, live) {
@@ -174,8 +213,7 @@ impl JobRecord {
 
     /// Whether a live Job only waits to hear that its outcome is recorded, before its time to live counts.
     pub fn holds(&self, live: &Value) -> bool {
-        let metadata = ObjectMeta::of(live);
-        let is_held = metadata.annotation(ANNOTATION).is_some() && metadata.annotation(RECORDED).is_none();
+        let is_held = Run::of(live).is_some() && ObjectMeta::of(live).annotation(RECORDED).is_none();
         is_held && self.outcome != Outcome::Open && self.owns(live)
     }
 }
@@ -186,9 +224,16 @@ impl Runs {
         self.jobs.iter().find(|record| record.job == job && record.inputs == inputs)
     }
 
-    /// The record of the latest run of a Job that has ended.
-    pub fn latest(&self, job: &str) -> Option<&JobRecord> {
-        self.jobs.iter().find(|record| record.job == job && record.outcome != Outcome::Open)
+    /// The runs that nobody has seen end.
+    pub fn open(&self) -> impl Iterator<Item = &JobRecord> {
+        self.jobs.iter().filter(|record| record.outcome == Outcome::Open)
+    }
+
+    /// Records that a version is installed, which has only the runs that `is_part`.
+    pub fn retire(&mut self, is_part: &dyn Fn(&JobRecord) -> bool) {
+        for record in &mut self.jobs {
+            record.is_retired = !is_part(record);
+        }
     }
 
     /// Whether a live Job is that of a recorded run.
@@ -294,6 +339,6 @@ mod tests {
         }
         assert_eq!(runs.jobs.len(), MAX_SPARE_RECORDS + 1);
         assert!(runs.find("default/a", "1").is_some());
-        assert_eq!(runs.latest("default/a").unwrap().serial, 99);
+        assert_eq!(runs.find("default/a", "99").unwrap().serial, 99);
     }
 }

@@ -6,7 +6,7 @@ use crate::records::{JobState, Outcome};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occasion {
     /// An update begins that changes the Job, or an object that it names. An update also counts as such for a Job with a
-    /// time to live, which is not meant to stay as a failure.
+    /// time to live, which is not meant to stay as a failure, and if the user applies the running version again.
     Change,
     /// An update begins that leaves the Job as it is.
     NoChange,
@@ -56,6 +56,9 @@ pub fn treatment(case: Case) -> Treatment {
         (Turn, Some(Open), Other) => Treatment::Delete,
         (Turn, Some(Open), Leaving) => Treatment::Wait,
         (Turn, _, _) => Treatment::Keep,
+
+        // Whoever resumes it asks for a run.
+        (_, Some(Succeeded), Absent) if case.is_suspended => Treatment::Request,
 
         // A rollback starts no work. The failed version's Job must not go on with its own.
         (Rollback, _, Other) => Treatment::Delete,
@@ -108,7 +111,7 @@ mod tests {
     #[test]
     fn a_run_that_has_succeeded_is_never_started_again() {
         for case in cases().filter(|case| case.record == Some(Outcome::Succeeded)) {
-            assert!(!starts(case), "{case:?}");
+            assert!(case.is_suspended || !starts(case), "{case:?}");
         }
     }
 

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::model::workloads::{
-    Bindings, always_pulls, has_linux, images_for, site_of, text, visit_containers,
+    Bindings, always_pulls, complete, has_linux, images_for, site_of, text, visit_containers,
 };
 
 /// The version of a bundle that states none. It is lower than all others.
@@ -133,11 +133,6 @@ pub(crate) fn measure(manifests: &Path) -> Result<ManifestFootprint, PackageErro
 /// A bundle's version in a status.
 pub(crate) fn version_of(contents: &Contents) -> String {
     contents.version.as_ref().map_or_else(|| UNVERSIONED.to_owned(), ToString::to_string)
-}
-
-/// The complete form of an image's name.
-pub(crate) fn complete(name: &str) -> String {
-    name.parse::<Reference>().map_or_else(|_| name.to_owned(), |name| name.to_string())
 }
 
 /// The pinned form of an image's name.

@@ -68,10 +68,15 @@ pub(crate) fn visit_containers(value: &mut Value, visit: &dyn Fn(&mut Value)) {
     }
 }
 
+/// The complete form of an image's name.
+pub(crate) fn complete(name: &str) -> String {
+    name.parse::<sampan_images::Reference>().map_or_else(|_| name.to_owned(), |name| name.to_string())
+}
+
 /// Whether a container's pull policy is `Always`, which is the default for the tag `latest`.
 pub(crate) fn always_pulls(container: &Value) -> bool {
     match text(container, "/imagePullPolicy") {
-        "" => crate::model::package::complete(text(container, "/image")).ends_with(":latest"),
+        "" => complete(text(container, "/image")).ends_with(":latest"),
         policy => policy == "Always",
     }
 }

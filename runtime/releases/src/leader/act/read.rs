@@ -11,9 +11,9 @@ use crate::api::error::ReleaseError;
 use crate::api::inventory::targets;
 use crate::api::{Release, escape, optional};
 use crate::leader::plan::{Fault, FaultKind};
-use crate::model::package::{Rendering, complete};
+use crate::model::package::Rendering;
 use crate::model::state::Input;
-use crate::model::workloads::{items, text};
+use crate::model::workloads::{complete, items, text};
 
 /// How many missing objects a rejection names. The next check finds the others.
 const MAX_MISSING: usize = 8;

@@ -26,6 +26,7 @@ pub(super) fn tagged(turn: &Turn<'_>, next: &Update) -> Flow<Version> {
 pub(super) fn apply(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let status = turn.at.status;
     let is_direct = status.is_direct(&next.revision.bundle);
+    jobs::record_ends(turn)?;
     let version = tagged(turn, next)?;
     let applying = match status.fallback() {
         _ if status.is_repeat() => Applying::Again,
@@ -84,5 +85,8 @@ pub(super) fn conclude(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let changes_source = turn.need(turn.seen.changes_source, || Query::ChangesSource(version.clone()))?;
     let source_change = changes_source.then(|| "a change of the source is being tried".to_owned());
     trial::record_end(turn, &version, source_change)?;
+    if !turn.at.status.is_repeat() || turn.at.status.is_direct(&next.revision.bundle) {
+        jobs::retire_others(turn, &version);
+    }
     Ok(Report::Done)
 }

@@ -24,6 +24,8 @@ pub(crate) enum Change {
     /// The record of runs begins, in the status of an earlier version.
     BeginRuns(Runs),
     Run(JobRecord),
+    /// A version is installed that has only these Jobs, each with its inputs.
+    Retire(Vec<(String, String)>),
     Logs(FailureLogs),
     /// A sentence about the update to a revision, with the reason of its event.
     Remark(Revision, &'static str, String),
@@ -70,6 +72,12 @@ impl Change {
                 status.runs.get_or_insert_with(|| runs.clone());
             }
             Self::Run(record) => status.runs.get_or_insert_default().put(record.clone()),
+            Self::Retire(jobs) => {
+                let is_part = |record: &JobRecord| {
+                    jobs.iter().any(|(job, inputs)| (job, inputs) == (&record.job, &record.inputs))
+                };
+                status.runs.get_or_insert_default().retire(&is_part);
+            }
             Self::Logs(logs) => status.failure_logs = Some(logs.clone()),
             Self::Remark(about, reason, message) => return status.remark(about, reason, message.clone()),
             Self::ClaimRestored(update, kept) => {

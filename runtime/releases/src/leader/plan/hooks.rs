@@ -57,19 +57,24 @@ pub(super) fn present(
     Ok(Some(read(turn, version, *position)?.0.clone()))
 }
 
-/// The identity of a hook's run: its event and its object, in the update to one revision.
+/// The identity of a hook's run: its object and its place in the update to one revision. A restored server may take an
+/// installation for an upgrade, or the reverse.
 fn run_of(turn: &Turn<'_>, next: &Update, progress: &Hooks, target: &Target) -> Run {
-    let (direction, copy) = match progress.event {
-        HookEvent::PreRollback | HookEvent::PostRollback => (Direction::Back, None),
-        _ => (Direction::Forward, next.copy.clone()),
+    let (place, direction) = match progress.event {
+        HookEvent::PreRollback => ("before-rollback", Direction::Back),
+        HookEvent::PostRollback => ("after-rollback", Direction::Back),
+        HookEvent::PreInstall | HookEvent::PreUpgrade => ("before", Direction::Forward),
+        _ => ("after", Direction::Forward),
     };
+    let copy = next.copy.clone().filter(|_| direction == Direction::Forward);
     Run {
         series: jobs::series(turn),
-        name: format!("{}/{target}/{}", progress.event, guard::id_of(&next.revision)),
+        name: format!("{place}/{target}/{}", guard::id_of(&next.revision)),
         serial: turn.runs().serial,
         due: Some(progress.since),
         direction: Some(direction),
         copy,
+        ..Run::default()
     }
 }
 

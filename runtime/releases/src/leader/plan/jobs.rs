@@ -27,6 +27,20 @@ pub(super) struct Job {
     has_ttl: bool,
 }
 
+fn target(namespace: &str, name: &str) -> Target {
+    Target {
+        api_version: "batch/v1".to_owned(),
+        kind: "Job".to_owned(),
+        namespace: Some(namespace.to_owned()),
+        name: name.to_owned(),
+        plural: "jobs".to_owned(),
+    }
+}
+
+fn is_among(jobs: &[Job], record: &JobRecord) -> bool {
+    jobs.iter().any(|job| job.name == record.job && job.inputs == record.inputs)
+}
+
 /// The Jobs of a version, in their order.
 pub(super) fn of(turn: &Turn<'_>, version: &Version) -> Vec<Job> {
     let mut jobs = Vec::new();
@@ -40,13 +54,7 @@ pub(super) fn of(turn: &Turn<'_>, version: &Version) -> Vec<Job> {
                 *name = image.pinned.as_str().into();
             }
         });
-        let target = Target {
-            api_version: "batch/v1".to_owned(),
-            kind: "Job".to_owned(),
-            namespace: Some(namespace_of(manifest).to_owned()),
-            name: text(manifest, "/metadata/name").to_owned(),
-            plural: "jobs".to_owned(),
-        };
+        let target = target(namespace_of(manifest), text(manifest, "/metadata/name"));
         jobs.push(Job {
             position,
             target,
@@ -114,33 +122,30 @@ pub(super) fn request(
     let mut runs = turn.runs();
     let jobs = of(turn, version);
     let running = of(turn, previous);
-    let is_among = |jobs: &[Job], record: &JobRecord| {
-        jobs.iter().any(|job| job.name == record.job && job.inputs == record.inputs)
-    };
     turn.looks(&Vec::from_iter(jobs.iter().map(|job| job.target.clone())))?;
 
     let mut requested = Vec::new();
     for job in &jobs {
         let look = look(turn, job)?;
-        // A success counts until another run of the Job has followed it, or for as long as its version runs.
-        let is_current = |record: &&JobRecord| {
-            record.outcome == Outcome::Open
-                || runs.latest(&job.name) == Some(record)
-                || is_among(&running, record)
-        };
+        // After a version without the Job, its work may be gone. The running version may be back from a probation.
+        let is_current = |record: &&JobRecord| !record.is_retired || is_among(&running, record);
         let known = runs.find(&job.name, &job.inputs).filter(is_current).map(|record| observed(record, look));
         let record = match known {
             // Somebody may have made a failed Job again by hand.
             Some(record) if record.outcome == Outcome::Succeeded => Some(record),
             known => found(turn, version, job, &runs)?.or(known),
         };
-        let occasion =
-            if is_touched(job.position) || job.has_ttl { Occasion::Change } else { Occasion::NoChange };
+        let is_asked = turn.at.status.is_repeat() && turn.at.site.is_none();
+        let occasion = if is_touched(job.position) || job.has_ttl || is_asked {
+            Occasion::Change
+        } else {
+            Occasion::NoChange
+        };
         // A site that is ahead has gone on with the runs that the backup has as open, and its node knows their ends.
         let goes_on =
             turn.at.status.is_fenced() && record.as_ref().is_some_and(|it| it.outcome == Outcome::Open);
         if !goes_on && treatment(case(occasion, job, record.as_ref(), look)) == Treatment::Request {
-            requested.push(job);
+            requested.push((job, record.clone()));
         }
         if let Some(record) = record {
             runs.put(record);
@@ -148,8 +153,10 @@ pub(super) fn request(
     }
 
     runs.serial += 1;
-    for job in requested {
-        runs.put(JobRecord::new(job.name.clone(), job.inputs.clone(), runs.serial));
+    for (job, earlier) in requested {
+        let first = || JobRecord::new(job.name.clone(), job.inputs.clone(), runs.serial);
+        let record = earlier.map_or_else(first, |earlier| earlier.successor(runs.serial));
+        runs.put(record);
     }
     runs.trim(&|record| is_among(&jobs, record) || is_among(&running, record));
     Ok(runs)
@@ -167,6 +174,31 @@ pub(super) fn is_broken(runs: &Runs, job: &Job, look: &Look) -> bool {
     })
 }
 
+/// Records the ends of the open runs, and ends the turn if there are any. It comes before their Jobs may be deleted.
+pub(super) fn record_ends(turn: &mut Turn<'_>) -> Flow<()> {
+    let runs = turn.runs();
+    let mut has_news = false;
+    for record in runs.open() {
+        let (namespace, name) = record.job.split_once('/').unwrap_or_default();
+        let ended = observed(record, turn.look(&target(namespace, name))?);
+        if ended != *record {
+            turn.changes.push(Change::Run(ended));
+            has_news = true;
+        }
+    }
+    if !has_news {
+        return Ok(());
+    }
+    turn.pause = Duration::ZERO;
+    pending("the ends of Jobs are recorded")
+}
+
+/// Records that only the runs of this version count from now on.
+pub(super) fn retire_others(turn: &mut Turn<'_>, version: &Version) {
+    let jobs = of(turn, version).into_iter().map(|job| (job.name, job.inputs));
+    turn.changes.push(Change::Retire(jobs.collect()));
+}
+
 /// Gives each Job of a version its treatment, in the update's turn or in a rollback.
 pub(super) fn treat(turn: &mut Turn<'_>, next: &Update, version: &Version, occasion: Occasion) -> Flow<()> {
     let mut runs = turn.runs();
@@ -179,14 +211,14 @@ pub(super) fn treat(turn: &mut Turn<'_>, next: &Update, version: &Version, occas
             (Treatment::Keep, _)
                 if matches!(case.state, JobState::Absent | JobState::Other | JobState::Leaving) => {}
             (Treatment::Keep, _) => turn.ensure(Effect::ChangeJob(version.clone(), job.position))?,
-            (Treatment::Create, Some(record)) => {
+            (Treatment::Create, Some(record)) if !record.is_found() => {
                 // A suspended Job may be resumed at any time, long after the copy.
                 let copy = next.copy.clone().filter(|_| !job.is_suspended);
                 let run = Run { due: Some(next.since), copy, ..record.run(&series(turn)) };
                 turn.ensure(Effect::CreateJob(version.clone(), job.position, run))?;
             }
             (Treatment::Request | Treatment::Create, _) => {
-                // The node must not take it for the run that has ended.
+                // The node must not take it for an earlier run.
                 runs.serial += 1;
                 turn.changes.push(Change::Run(JobRecord::new(job.name, job.inputs, runs.serial)));
                 turn.pause = Duration::ZERO;
@@ -228,12 +260,19 @@ pub(super) fn begin_record(turn: &mut Turn<'_>) -> Flow<()> {
         revisions.push((current, if has_succeeded { Outcome::Succeeded } else { Outcome::Open }));
     }
     if let Some(next) = next {
-        revisions.push((
-            &next.revision,
-            if next.stage == Stage::Pruning { Outcome::Succeeded } else { Outcome::Open },
-        ));
+        let if_absent = if next.stage == Stage::Pruning { Outcome::Succeeded } else { Outcome::Open };
+        // A live Job may fit both versions. Once the objects are applied, it is the new one's.
+        let position = if next.step() == Step::Applying { revisions.len() } else { 0 };
+        revisions.insert(position, (&next.revision, if_absent));
     }
     revisions.extend(status.probations().map(|probation| (&probation.fallback, Outcome::Succeeded)));
+
+    let base = if status.has_switched() {
+        status.fallback()
+    } else {
+        status.probation.as_ref().map(|it| &it.fallback)
+    };
+    let earlier = attempt(turn.version(base))?.map(|version| of(turn, &version)).unwrap_or_default();
 
     for (revision, if_absent) in revisions {
         let version = match attempt(turn.version(Some(revision)))? {
@@ -251,6 +290,8 @@ pub(super) fn begin_record(turn: &mut Turn<'_>) -> Flow<()> {
                 absent.outcome = if_absent;
             }
             let record = found(turn, &version, &job, &runs)?.unwrap_or(absent);
+            // The run counts as part of update 1 if a rollback of the data would take back its work.
+            runs.serial = u64::from(base.is_some() && !is_among(&earlier, &record));
             runs.put(record);
         }
     }

@@ -55,6 +55,7 @@ pub(super) fn begin(turn: &mut Turn<'_>, next: &Update, progress: Option<&Hooks>
 
 /// Restores the previous version's objects and data.
 pub(super) fn revert(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
+    jobs::record_ends(turn)?;
     let previous = previous(turn, next)?;
     let claims = copies::close(turn, next)?;
     turn.ensure(Effect::Revert(previous.clone(), next.snapshot.clone()))?;

@@ -62,10 +62,13 @@ fn of_job(
     let Some(stored) = runs.find(&jobs::name_of(target), inputs) else {
         return Ok(Some(ended("there is no record of its run")));
     };
-    let record = jobs::observed(stored, look);
     let status = turn.at.status;
     // Until the verdict, its pods may be needed for their logs.
-    let may_go = !status.has_switched() || (status.is_overdue() && stored.outcome == Outcome::Succeeded);
+    let may_go = !status.has_switched() || status.is_overdue();
+    let mut record = jobs::observed(stored, look);
+    if may_go && let Some(remade) = look.live_job().and_then(|live| record.mended_by(live)) {
+        record = remade;
+    }
     if record != *stored {
         turn.changes.push(Change::Run(record.clone()));
         turn.wake_within(TRIAL_PAUSE / 2);

@@ -26,6 +26,8 @@ use crate::model::state::{Assignment, PendingEvent, Report, Revision, Status, St
 /// A step is looked at again after a tenth of its age, within these bounds.
 pub(crate) const MIN_PAUSE: Duration = Duration::from_millis(500);
 pub(super) const MAX_PAUSE: Duration = Duration::from_secs(30);
+/// The longest pause without an update.
+const REST_PAUSE: Duration = Duration::from_secs(60);
 /// The longest pause at a site. There may be thousands, and watches report each change of their pods and workloads.
 pub(super) const SITE_PAUSE: Duration = Duration::from_secs(600);
 /// The longest pause while a verdict on workloads is open.
@@ -181,14 +183,15 @@ pub(super) struct Turn<'a> {
     pub(super) pause: Duration,
 }
 
-/// The longest time between two turns.
+/// The longest time between two turns of an update.
 pub(crate) fn max_pause(is_site: bool) -> Duration {
     if is_site { SITE_PAUSE } else { MAX_PAUSE }
 }
 
 impl Situation<'_> {
     pub(super) fn max_pause(&self) -> Duration {
-        max_pause(self.site.is_some())
+        let is_at_rest = self.site.is_none() && self.status.next.is_none();
+        if is_at_rest { REST_PAUSE } else { max_pause(self.site.is_some()) }
     }
 
     pub(super) fn window(&self) -> Window {

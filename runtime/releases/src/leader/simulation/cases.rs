@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::application::{Defect, Edition};
+use super::node::Data;
 use super::{Incident, Setup, Simulation};
 use crate::model::state::{Stage, Status, Step};
 
@@ -37,6 +38,16 @@ impl Simulation {
         assert!(
             self.run_until(100, &|_, status| status.next.as_ref().is_some_and(|next| next.step() == step))
         );
+    }
+
+    /// Leaves what version 0.6 would have stored.
+    fn forget_runs(&mut self) {
+        self.database.status.runs = None;
+        self.database.status.copies.iter_mut().for_each(|copy| copy.serial = 0);
+        for object in self.database.objects.values_mut() {
+            object["metadata"].as_object_mut().unwrap().remove("annotations");
+        }
+        self.befall(Incident::NewLeader);
     }
 
     fn befall(&mut self, incident: Incident) {
@@ -89,6 +100,41 @@ fn a_failed_job_is_no_success_when_it_is_gone_and_the_next_update_runs_it() {
         assert_ne!(simulation.install(&Edition { number: 2, ..broken }).phase, "Ready");
         assert_eq!(simulation.starts("migrate to 1"), 2);
     }
+}
+
+#[test]
+fn a_failed_job_runs_when_its_bundle_is_applied_again_and_counts_when_a_user_makes_it_succeed() {
+    let broken = Edition::new(1).with(Defect::Migration);
+    let mut simulation = Simulation::new(SERVER);
+    simulation.install(&broken);
+    assert_eq!(simulation.install(&broken).phase, "Failed");
+    assert_eq!(simulation.starts("migrate to 1"), 2);
+
+    simulation.database.delete("migrate");
+    simulation.apply(&Edition::new(1).render().objects[3]);
+    assert!(simulation.run_until(100, &|_, status| status.phase == "Ready"));
+}
+
+#[test]
+fn a_job_runs_again_after_a_version_without_it() {
+    let mut simulation = running(SERVER, &Edition::new(1));
+    simulation.install(&Edition::new(2));
+    // The user has deleted the claim.
+    simulation.node.data = Data::default();
+    assert_eq!(outcome(&simulation.install(&Edition { number: 3, ..Edition::new(1) })), ("Ready", "3.0.0"));
+    assert_eq!(simulation.starts("migrate to 1"), 1);
+}
+
+#[test]
+fn a_job_whose_success_the_server_has_missed_is_not_repeated() {
+    let mut simulation = running(SITE, &Edition::new(1));
+    simulation.offer(&Edition::new(2));
+    assert!(simulation.run_until(100, &|simulation, _| simulation.starts("migrate to 2") == 1));
+    simulation.befall(Incident::Outage(10));
+    simulation.database.delete("migrate");
+    assert_eq!(outcome(&simulation.settle()), ("RolledBack", "1.0.0"));
+    assert_eq!(outcome(&simulation.install(&Edition { number: 3, ..Edition::new(2) })), ("Ready", "3.0.0"));
+    assert_eq!(simulation.starts("migrate to 2"), 1);
 }
 
 #[test]
@@ -233,25 +279,32 @@ fn a_site_that_is_ahead_takes_a_newer_bundle_and_runs_only_what_is_new() {
 
 #[test]
 fn a_status_without_a_record_of_runs_gets_one_and_repeats_no_job() {
-    let forget = |simulation: &mut Simulation| {
-        simulation.database.status.as_object_mut().unwrap().remove("runs");
-        for object in simulation.database.objects.values_mut() {
-            object["metadata"].as_object_mut().unwrap().remove("annotations");
-        }
-        simulation.befall(Incident::NewLeader);
-    };
     for has_ttl in [false, true] {
         let edition = |number| Edition { has_ttl, ..Edition::new(number) };
         let mut simulation = running(SERVER, &edition(1));
-        forget(&mut simulation);
+        simulation.forget_runs();
         assert_eq!(outcome(&simulation.install(&Edition { number: 2, ..edition(1) })), ("Ready", "2.0.0"));
 
         simulation.offer(&edition(3));
         simulation.reach(Step::Verifying);
-        forget(&mut simulation);
+        simulation.forget_runs();
         // Version 0.6 withholds the time to live during a trial.
         simulation.job()["spec"].as_object_mut().unwrap().remove("ttlSecondsAfterFinished");
         assert_eq!(outcome(&simulation.settle()), ("Ready", "3.0.0"));
         assert_eq!(["migrate to 1", "migrate to 3"].map(|work| simulation.starts(work)), [1, 1]);
     }
+}
+
+#[test]
+fn a_rollback_that_follows_an_upgrade_of_sampan_restores_jobs_and_takes_back_work() {
+    let suspended = Edition { is_suspended: true, ..Edition::new(1) };
+    let mut simulation = running(Setup { copies_claims: true, ..SERVER }, &suspended);
+    simulation.forget_runs();
+    assert_eq!(simulation.install(&Edition::new(2).with(Defect::Web)).unready, None);
+
+    simulation.offer(&Edition::new(3).with(Defect::LateWeb));
+    assert!(simulation.run_until(100, &|_, status| status.probation.is_some()));
+    simulation.forget_runs();
+    assert_eq!(outcome(&simulation.settle()), ("RolledBack", "1.0.0"));
+    assert_eq!(outcome(&simulation.install(&Edition { number: 4, ..Edition::new(3) })), ("Ready", "4.0.0"));
 }

@@ -28,7 +28,7 @@ pub(super) struct Pod {
 
 #[derive(Clone, Default)]
 pub(super) struct Database {
-    pub(super) status: Value,
+    pub(super) status: Status,
     /// By their names.
     pub(super) objects: BTreeMap<String, Value>,
     /// By the UIDs of their Jobs.
@@ -49,14 +49,6 @@ fn has_ended(job: &Value) -> bool {
 }
 
 impl Database {
-    pub(super) fn read_status(&self) -> Status {
-        if self.status.is_null() {
-            Status::default()
-        } else {
-            sampan_client::from_json(&self.status).unwrap()
-        }
-    }
-
     /// Creates an object, or gives it the spec of a manifest.
     pub(super) fn apply(&mut self, manifest: &Value, uids: &mut u64) {
         let live = self.objects.entry(text(manifest, "/metadata/name").to_owned()).or_insert_with(|| {

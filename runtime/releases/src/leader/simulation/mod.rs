@@ -19,16 +19,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use serde_json::json;
+use sampan_runs::Runs;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::application::Edition;
 use self::database::Database;
-use self::node::Node;
+use self::node::{Data, Node};
 use self::seeded::Fate;
 use super::plan::{Action, Concern, Fault, FaultKind, Memory, Plan, Seen, Situation, apply_all, plan};
 use crate::model::spec::Spec;
-use crate::model::state::{Assignment, Desired, PendingEvent, Permission, Status};
+use crate::model::state::{Assignment, Desired, PendingEvent, Permission, Revision, Status};
 
 /// The time that an action takes.
 const ACTION_TIME: Duration = Duration::from_millis(20);
@@ -78,7 +79,7 @@ struct Simulation {
     /// The second at which the link returns, and the last at which the server has heard the node.
     outage_end: u64,
     last_heard: u64,
-    /// Whether a restore has made the database forget a switch. Only a successful update makes the data a version's again.
+    /// Whether a restore has made the database forget a switch. Only the newest version's success makes the data its own again.
     has_foreign_data: bool,
     /// Whether a restored status has not been compared with the node yet.
     is_restored: bool,
@@ -89,7 +90,7 @@ struct Simulation {
 impl Drop for Simulation {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}\n{:#}", self.journal.join("\n"), self.database.status);
+            eprintln!("{}\n{}", self.journal.join("\n"), json!(self.database.status));
         }
     }
 }
@@ -130,7 +131,7 @@ impl Simulation {
     }
 
     fn status(&self) -> Status {
-        self.database.read_status()
+        self.database.status.clone()
     }
 
     fn is_connected(&self) -> bool {
@@ -163,8 +164,8 @@ impl Simulation {
         if status == before {
             return status;
         }
-        self.database.status = json!(status);
-        assert_eq!(self.status(), status, "the status is stored whole");
+        self.database.status = serde_json::from_value(json!(status)).unwrap();
+        assert_eq!(self.database.status, status, "the status is stored whole");
         for event in events {
             self.note(format!("event {}: {}", event.reason, event.message));
         }
@@ -172,8 +173,6 @@ impl Simulation {
         if stage(&before) != stage(&status) {
             self.note(format!("stage {:?}", stage(&status)));
         }
-        let has_succeeded = before.has_switched() && status.next.is_none() && !status.last_update_failed;
-        self.has_foreign_data &= !has_succeeded;
         self.check_readiness(&status);
         status
     }
@@ -378,7 +377,7 @@ impl Simulation {
         let end = self.elapsed + Duration::from_secs(seconds);
         while self.elapsed < end {
             let pause = self.reconcile().unwrap_or(Duration::from_secs(1));
-            if is_reached(self, &self.status()) {
+            if is_reached(self, &self.database.status) {
                 return true;
             }
             self.pass(pause.min(end.saturating_sub(self.elapsed)));
@@ -390,29 +389,52 @@ impl Simulation {
         self.run_until(seconds, &|_, _| false);
     }
 
+    /// What only the Release's work changes. Its workloads may still break by themselves.
+    fn work(&self) -> (Vec<Value>, Data, Option<Revision>, Option<Runs>) {
+        let objects = self.database.objects.values().map(|object| object["metadata"].clone()).collect();
+        let Status { current, runs, .. } = self.status();
+        (objects, self.node.data.clone(), current, runs)
+    }
+
     /// Runs until nothing is left to do, checks that it stays so, and returns the status.
     fn settle(&mut self) -> Status {
         let is_at_rest = |simulation: &Self, status: &Status| {
             let is_idle = status.next.is_none() || (status.is_overdue() && status.failure_logs.is_some());
             let has_leftovers = status.probation.is_some() || !status.copies.is_empty();
-            is_idle && !has_leftovers && simulation.node.is_at_rest() && !simulation.is_restored
+            let is_guarded = status.next.is_none() && simulation.node.has_guard();
+            is_idle
+                && !has_leftovers
+                && !is_guarded
+                && simulation.node.is_at_rest()
+                && !simulation.is_restored
         };
-        assert!(self.run_until(SETTLING_TIME, &is_at_rest), "the Release does not come to rest");
-        // Jobs may still expire, and the last verdict may still come.
-        self.run_for(10);
-        let status = self.status();
-        let before = (self.database.objects.clone(), self.node.data.clone());
+        let end = self.second() + SETTLING_TIME;
+        loop {
+            let has_paused = self.run_until(end.saturating_sub(self.second()), &is_at_rest);
+            assert!(has_paused, "the Release does not come to rest");
+            // Jobs may still expire, and the next update may begin.
+            if !self.run_until(10, &|simulation, status| !is_at_rest(simulation, status)) {
+                break;
+            }
+        }
+        let before = self.work();
         self.run_for(30);
-        assert_eq!((&self.status().phase, &self.status().current), (&status.phase, &status.current));
-        assert_eq!((self.database.objects.clone(), self.node.data.clone()), before);
+        assert_eq!(self.work(), before, "the Release goes on working");
 
+        let status = self.status();
         self.check_readiness(&status);
+        if self.node.has_gone_back() {
+            // Only the node knows the version before, which a restore has taken from the database.
+            assert_eq!(status.phase, "Failed");
+            return status;
+        }
         let Some(current) = &status.current else { return status };
         let edition = &self.editions[&current.bundle.digest];
         assert_eq!(self.node.workload("web"), Some(&edition.web()["spec"]));
         let is_told =
             status.remarks.iter().flat_map(|it| &it.lines).any(|line| line.contains("keeps the data"));
-        self.has_foreign_data |= is_told;
+        let is_newest = Some(edition) == self.newest.as_ref() && status.phase == "Ready";
+        self.has_foreign_data = is_told || (self.has_foreign_data && !is_newest);
         if self.setup.copies_claims
             && !self.has_foreign_data
             && !status.has_failed(current)

@@ -128,7 +128,11 @@ impl Node {
     }
 
     pub(super) fn is_at_rest(&self) -> bool {
-        self.is_connected && self.working.is_empty() && self.guard.is_none()
+        self.is_connected && self.working.is_empty()
+    }
+
+    pub(super) fn has_guard(&self) -> bool {
+        self.guard.is_some()
     }
 
     /// Starts after a power cut.
@@ -226,8 +230,14 @@ impl Node {
         }
         if pod.phase == Phase::Running {
             // A restore has brought it back, and its containers are gone.
-            pod.phase =
-                if self.runs.success_of(&pod.uid).is_some() { Phase::Succeeded } else { Phase::Failed };
+            pod.phase = if matches!(
+                self.runs.recall(&pod.attempt, &pod.uid, time.now),
+                Some(Refusal::Succeeded(_))
+            ) {
+                Phase::Succeeded
+            } else {
+                Phase::Failed
+            };
             return None;
         }
         if self.is_closed || self.has_gone_back() {

@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 
 use super::{
-    Failure, Hooks, PeerWait, PendingEvent, Probation, Report, Revision, Round, Stage, Status, Step, Switch,
-    Update,
+    Failure, Hooks, Input, PeerWait, PendingEvent, Probation, Report, Revision, Round, Stage, Status, Step,
+    Switch, Update,
 };
 
 /// How many failures are remembered.
@@ -203,5 +203,17 @@ impl Status {
             next.begin(Stage::PreRollback(None), now);
         }
         PendingEvent::warning("Failed", format!("{name} failed: {why}"))
+    }
+
+    /// Rejects an update until these objects exist.
+    fn reject_for(&mut self, update: &Update, missing: &[Input], now: Timestamp) -> Vec<PendingEvent> {
+        let names = Vec::from_iter(missing.iter().map(Input::to_string)).join(", ");
+        let pronoun = if missing.len() > 1 { "them" } else { "it" };
+        let why = format!("its pods need the missing {names}; create {pronoun}, and the update goes on");
+        let events = self.fail(update, &why, now);
+        if let Some(rejection) = self.rejected.first_mut() {
+            rejection.missing = missing.to_vec();
+        }
+        events
     }
 }

@@ -2,33 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{PendingEvent, Revision, Status, Update};
+use super::{ClaimDirectory, DataCopy, PendingEvent, Revision, Status, Update};
 
 /// How many replaced directories, and how many remarks, a status lists.
 const MAX_LISTED: usize = 32;
-
-/// The copy of a release's claims from before an update.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DataCopy {
-    /// Its name on the nodes.
-    pub(crate) name: String,
-    pub(crate) claims: Vec<ClaimDirectory>,
-    /// The number of its update among the runs; 0 before version 0.7.
-    #[serde(default)]
-    pub(crate) serial: u64,
-    /// Whether a rollback has not put it back, so that it is left to the user.
-    #[serde(default, rename = "isKept", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_kept: bool,
-}
-
-/// A directory with the data of a claim.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClaimDirectory {
-    /// The claim as `NAMESPACE/NAME`.
-    pub(crate) claim: String,
-    pub(crate) node: String,
-    pub(crate) path: String,
-}
 
 /// What a claim had when a rollback put its copy back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,11 +2,8 @@
 
 use std::fmt;
 
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use super::{PendingEvent, Status, Update};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum InputKind {
@@ -53,24 +50,5 @@ impl fmt::Display for Input {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}/{}", self.kind.name(), self.namespace, self.name)?;
         self.key.as_ref().map_or(Ok(()), |key| write!(f, " with the key {key}"))
-    }
-}
-
-impl Status {
-    /// Rejects an update until these objects exist.
-    pub(super) fn reject_for(
-        &mut self,
-        update: &Update,
-        missing: &[Input],
-        now: Timestamp,
-    ) -> Vec<PendingEvent> {
-        let names = Vec::from_iter(missing.iter().map(Input::to_string)).join(", ");
-        let pronoun = if missing.len() > 1 { "them" } else { "it" };
-        let why = format!("its pods need the missing {names}; create {pronoun}, and the update goes on");
-        let events = self.fail(update, &why, now);
-        if let Some(rejection) = self.rejected.first_mut() {
-            rejection.missing = missing.to_vec();
-        }
-        events
     }
 }

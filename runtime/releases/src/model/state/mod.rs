@@ -35,15 +35,16 @@ use serde_json::Value;
 use crate::model::package::UNVERSIONED;
 
 pub(crate) use ahead::Ahead;
-pub(crate) use data::{ClaimDirectory, ContainerLog, DataCopy, FailureLogs, KeptData, Remarks};
+pub(crate) use data::{ContainerLog, FailureLogs, KeptData, Remarks};
 pub(crate) use missing::{Input, InputKind};
 pub(crate) use offer::compare_versions;
 pub use offer::{OfferError, Permission};
 pub(crate) use probation::{Probation, ProbationInterval, ProbationLimits, ProbationTally, Stopwatch};
 pub(crate) use rollout::{Rollout, SiteCounts};
 pub(crate) use site::{Assignment, RevisionKey, SiteSummary, split_variables};
-pub(crate) use summary::Progress;
-pub(crate) use update::{Basis, Hooks, PeerWait, Report, Round, Stage, Step, Switch, Undo, Update};
+pub(crate) use update::{
+    Basis, ClaimDirectory, DataCopy, Hooks, PeerWait, Report, Round, Stage, Step, Switch, Undo, Update,
+};
 
 /// The `status` of a Release.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -198,6 +199,16 @@ pub(crate) struct Failure {
     /// The objects whose creation ends this rejection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) missing: Vec<Input>,
+}
+
+/// What has become of a bundle that was offered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    Pending(String),
+    Ready,
+    /// It is installed, but a workload for which it is not to blame is not ready.
+    Unready(String),
+    Failed(String),
 }
 
 /// An event to record.

@@ -3,17 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Failure, PeerWait, Rollout, SourceErrorCause, Stage, Status, Step};
-
-/// What has become of a bundle that was offered.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
-    Pending(String),
-    Ready,
-    /// It is installed, but a workload for which it is not to blame is not ready.
-    Unready(String),
-    Failed(String),
-}
+use super::{Failure, PeerWait, Progress, Rollout, SourceErrorCause, Stage, Status, Step};
 
 impl Status {
     /// Derives the phase, the message and the conditions.
