@@ -10,6 +10,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,8 +52,10 @@ struct Controller {
     nodes: Reader<Node>,
     namespaces: Reader<Namespace>,
     expectations: Expectations,
+    /// The cron jobs that wait for a node.
+    waiting: Arc<parking_lot::Mutex<HashSet<ObjectKey>>>,
     /// The last job that was made for each.
-    made: parking_lot::Mutex<std::collections::HashMap<ObjectKey, WriteRevision>>,
+    made: parking_lot::Mutex<HashMap<ObjectKey, WriteRevision>>,
 }
 
 /// Adds the controller's handlers; the future is the controller. Must be called inside a tokio runtime.
@@ -69,7 +72,16 @@ pub(crate) fn run(
     informers.on_change(move |change: &Change<Job>| {
         controller_key::<CronJob>(&change.object().metadata).into_iter().for_each(|key| sender.add(key));
     });
+    let waiting = Arc::new(parking_lot::Mutex::new(HashSet::new()));
+    let (sender, woken) = (queue.clone(), Arc::clone(&waiting));
+    informers.on_change(move |change: &Change<Node>| {
+        // The next look would come with the next scheduled time, which takes the place of the missed one.
+        if offline::has_returned(change) {
+            woken.lock().drain().for_each(|key| sender.add(key));
+        }
+    });
     let controller = Arc::new(Controller {
+        waiting,
         clock: sampan_clock::Clock::default(),
         recorder: Recorder::new(client.clone(), "cronjob-controller", ""),
         client,
@@ -115,8 +127,13 @@ impl Controller {
         let namespace = self.namespaces.get(&ObjectKey::new("", &key.namespace));
         let site = namespace.as_ref().and_then(|namespace| site_of(namespace.metadata.labels.as_ref()));
         let runner = self.stand_ins.runner(&cron_job.metadata);
+        // This comes before the look at the nodes, so that no return is missed.
+        self.waiting.lock().insert(key.clone());
         let nodes = &runner.clone().map_or_else(|| self.nodes.list(), |node| vec![node]);
         let mut plan = plan(Observed { cron_job: &cron_job, jobs, nodes, site, clock: self.clock.read() });
+        if plan.notices.iter().all(|notice| notice.reason != NODE_OFFLINE) || runner.is_some() {
+            self.waiting.lock().remove(&key);
+        }
         if runner.is_some() {
             // That node starts the jobs itself, so nothing is missed.
             plan.notices.retain(|notice| notice.reason != NODE_OFFLINE);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::Node;
 use sampan_api::sites::site_of;
+use sampan_client::Change;
 use sampan_scheduler::plugins::SiteRule;
 
 use crate::node_lifecycle::plan::is_offline;
@@ -24,11 +25,30 @@ pub(super) fn awaited_node(cron_job: &CronJob, site: Option<&str>, nodes: &[Arc<
     awaited.metadata.name.clone().filter(|_| !is_any_online)
 }
 
+/// Whether a node has been offline, and no longer is.
+pub(super) fn has_returned(change: &Change<Node>) -> bool {
+    matches!(change, Change::Updated { old, new } if is_offline(old) && !is_offline(new))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn only_the_return_of_a_node_wakes_the_cron_jobs_that_wait() {
+        let node = |ready: &str| {
+            Arc::new(
+                from_value(json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}})).unwrap(),
+            )
+        };
+        for (old, new, expected) in
+            [("Unknown", "True", true), ("True", "True", false), ("True", "Unknown", false)]
+        {
+            assert_eq!(has_returned(&Change::Updated { old: node(old), new: node(new) }), expected);
+        }
+    }
 
     #[test]
     fn a_cron_job_waits_only_if_every_node_for_its_pods_is_offline() {
