@@ -68,10 +68,19 @@ pub fn runtime_readiness(pod: &Value) -> Readiness {
     match (worst_container_problem(pod), own) {
         (_, Some(own)) if phase == "Failed" => Failed(own),
         (Some(ContainerProblem::Crashing(cause) | ContainerProblem::CannotRun(cause)), _) => Failed(cause),
+        _ if phase == "Failed" && is_interrupted(pod) => {
+            Failed("a restart of its node has ended it".to_owned())
+        }
         _ if phase == "Failed" => Failed("the pod has failed".to_owned()),
         (Some(ContainerProblem::Waiting(cause)), _) | (None, Some(cause)) => InProgress(cause),
         (None, None) => InProgress(progress(pod)),
     }
+}
+
+fn is_interrupted(pod: &Value) -> bool {
+    let mut containers =
+        items(pod, "/status/initContainerStatuses").iter().chain(items(pod, "/status/containerStatuses"));
+    containers.any(|status| INTERRUPTED.contains(&text(status, "/state/terminated/reason")))
 }
 
 /// How often a pod's containers have restarted.

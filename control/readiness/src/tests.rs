@@ -62,6 +62,10 @@ fn a_pod_is_judged_by_its_condition_and_its_containers() {
         (with("Ready", "True", ""), Ready),
         (json!({"phase": "Succeeded"}), Ready),
         (json!({"phase": "Failed"}), failed("the pod has failed")),
+        (
+            json!({"phase": "Failed", "containerStatuses": [{"state": {"terminated": {"reason": "Unknown"}}}]}),
+            failed("a restart of its node has ended it"),
+        ),
         (json!({"phase": "Failed", "reason": "Evicted", "message": "disk"}), failed("Evicted: disk")),
         (
             json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "0/1 nodes"}]}),

@@ -73,6 +73,9 @@ pub struct Attempt {
     /// How many may fail before another one; `None` if only the Job's controller can tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,
+    /// The claims that the pod mounts. The node reads them from the pod's spec.
+    #[serde(skip)]
+    pub claims: Vec<String>,
 }
 
 fn one() -> u32 {
@@ -126,7 +129,7 @@ impl Run {
 impl Attempt {
     /// An attempt at a run that needs one success.
     pub fn new(run: Run) -> Self {
-        Self { run, index: None, completions: 1, parallelism: 1, retries: None }
+        Self { run, index: None, completions: 1, parallelism: 1, retries: None, claims: Vec::new() }
     }
 
     /// The attempt in the annotation of a pod. `object` is the name of its Job, or else its own.

@@ -42,6 +42,15 @@ pub struct History {
 }
 
 impl History {
+    /// The refusal of a run that has no record, if it was due before the records begin.
+    fn doubt(&self, run: &Run, now: Timestamp) -> Option<Refusal> {
+        let (due, since) = run.due.zip(self.since)?;
+        // A beginning in the future may be from a clock that was ahead, and must stop no schedule. If the run is in the
+        // future too, it is the present clock that is behind.
+        let is_clock_behind = due.duration_since(now) > MAX_SKEW;
+        (due < since && (since <= now || is_clock_behind)).then_some(Refusal::InDoubt(since))
+    }
+
     /// The history of a node that has no records from before now, when a backup of this time is restored.
     pub fn after_restore(backup: Timestamp, now: Timestamp) -> Self {
         Self { since: Some(now.max(backup)), is_provisional: now < backup, put_back: Vec::new() }
@@ -75,6 +84,12 @@ struct RunRecord {
     #[serde(flatten)]
     run: Run,
     attempts: Vec<AttemptRecord>,
+    /// The claims on which the run of a Release works.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    claims: Vec<String>,
+    /// Whether one of them has got the data of a backup since, which may or may not have its work.
+    #[serde(default, rename = "isOverwritten", skip_serializing_if = "std::ops::Not::not")]
+    is_overwritten: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +140,8 @@ pub enum Refusal {
     InDoubt(Timestamp),
     /// The run's update has been rolled back here, so no copy could take back its work.
     RolledBack,
+    /// The run is in doubt, because its claim has got the data of a backup.
+    Overwritten,
 }
 
 impl Refusal {
@@ -140,7 +157,7 @@ impl Refusal {
             Self::Succeeded(_) => Self::SUCCEEDED,
             Self::Failed(_) => "AlreadyFailed",
             Self::NoRetriesLeft(_) => no_retries_left,
-            Self::InDoubt(_) => in_doubt,
+            Self::InDoubt(_) | Self::Overwritten => in_doubt,
             Self::RolledBack => rolled_back,
         }
     }
@@ -176,6 +193,9 @@ impl Refusal {
                 "{subject} may have happened already: this node has no record from before {}. It was not started; {cure}",
                 format(time)
             ),
+            Self::Overwritten => format!(
+                "{subject} has happened, but the data that its claim has got from a backup may lack its work. It was not started; {cure}"
+            ),
             Self::RolledBack => {
                 format!(
                     "{subject} belongs to an update that this node has rolled back. It was not started; {cure}"
@@ -197,16 +217,16 @@ impl Series {
                 && run.resumes.is_some_and(|first| (first..run.serial).contains(&earlier.run.serial))
         };
         let mut verdicts = self.runs.iter().filter(is_resumed).map(|earlier| earlier.admit(attempt, pod));
-        if let Some(verdict) =
-            verdicts.find(|it| matches!(it, Admission::Wait | Admission::Refuse(Refusal::Succeeded(_))))
-        {
+        if let Some(verdict) = verdicts.find(|it| {
+            matches!(it, Admission::Wait | Admission::Refuse(Refusal::Succeeded(_) | Refusal::Overwritten))
+        }) {
             return verdict;
         }
 
         let known = self.position(run);
         let admission = match known.and_then(|position| self.runs.get(position)) {
             Some(record) => record.admit(attempt, pod),
-            None => admit_unknown(run, history.since, now),
+            None => history.doubt(run, now).map_or(Admission::Begin, Admission::Refuse),
         };
         if admission != Admission::Begin {
             return admission;
@@ -214,7 +234,7 @@ impl Series {
 
         let mut record = match known {
             Some(position) => self.runs.remove(position),
-            None => RunRecord { run: Run { object: String::new(), ..run.clone() }, attempts: Vec::new() },
+            None => RunRecord::new(attempt),
         };
         record.attempts.push(AttemptRecord {
             pod: pod.to_owned(),
@@ -240,6 +260,12 @@ impl Series {
     fn position(&self, run: &Run) -> Option<usize> {
         // A record with a higher serial is of an update that a restore has made the servers forget.
         self.runs.iter().rposition(|one| one.run.name == run.name && one.run.serial >= run.serial)
+    }
+
+    /// Decides about a pod that the database has as unfinished, before any start. Its containers may have ended after the
+    /// backup whose data its claims have now.
+    pub fn doubt(&self, attempt: &Attempt, history: &History, now: Timestamp) -> Option<Refusal> {
+        history.doubt(&attempt.run, now).filter(|_| self.position(&attempt.run).is_none())
     }
 
     /// Decides about a pod that is new to the node: a restore may have brought it back after its success, or its run may be
@@ -296,24 +322,30 @@ impl Series {
         self.runs.iter().flat_map(|record| &record.attempts).any(|attempt| attempt.end.is_none())
     }
 
+    /// Records that the claim with this name gets the data of a backup.
+    pub fn overwrite(&mut self, claim: &str) {
+        for record in &mut self.runs {
+            record.is_overwritten |= record.claims.iter().any(|own| own == claim);
+        }
+    }
+
     /// Forgets the runs whose work this copy of claims has taken back.
     pub fn forget_copy(&mut self, copy: &str) {
         self.runs.retain(|record| record.run.copy.as_deref() != Some(copy));
     }
 }
 
-fn admit_unknown(run: &Run, since: Option<Timestamp>, now: Timestamp) -> Admission {
-    let Some((due, since)) = run.due.zip(since) else { return Admission::Begin };
-    // A beginning in the future may be from a clock that was ahead, and must stop no schedule. If the run is in the future
-    // too, it is the present clock that is behind.
-    let is_clock_behind = due.duration_since(now) > MAX_SKEW;
-    if due < since && (since <= now || is_clock_behind) {
-        return Admission::Refuse(Refusal::InDoubt(since));
-    }
-    Admission::Begin
-}
-
 impl RunRecord {
+    fn new(attempt: &Attempt) -> Self {
+        let is_of_release = attempt.run.series.starts_with(Run::OF_RELEASE);
+        Self {
+            run: Run { object: String::new(), ..attempt.run.clone() },
+            attempts: Vec::new(),
+            claims: if is_of_release { attempt.claims.clone() } else { Vec::new() },
+            is_overwritten: false,
+        }
+    }
+
     fn admit(&self, attempt: &Attempt, pod: &str) -> Admission {
         if let Some(own) = self.attempts.iter().find(|own| own.pod == pod) {
             return match own.end {
@@ -321,6 +353,9 @@ impl RunRecord {
                 Some(End::Succeeded) => Admission::Refuse(Refusal::Succeeded(own.started)),
                 Some(End::Failed | End::Lost) => Admission::Refuse(Refusal::Failed(own.started)),
             };
+        }
+        if self.is_overwritten {
+            return Admission::Refuse(Refusal::Overwritten);
         }
         let starts = |ends: &[Option<End>]| -> Vec<Timestamp> {
             let same_part = self.attempts.iter().filter(|other| other.index == attempt.index);
@@ -514,6 +549,25 @@ mod tests {
             play(&mut series, &attempt(2, None), "a", end, 1);
             assert_eq!(play(&mut series, &attempt(3, Some(2)), "b", End::Succeeded, 2), expected);
         }
+    }
+
+    #[test]
+    fn a_run_is_in_doubt_when_its_claim_gets_the_data_of_a_backup_until_a_later_update_asks() {
+        let migration =
+            |serial| Attempt { claims: vec!["data".into()], ..hook("up", serial, Direction::Forward) };
+        let mut series = Series::default();
+        play(&mut series, &migration(2), "a", End::Succeeded, 1);
+        series.overwrite("other");
+        assert_eq!(
+            play(&mut series, &migration(2), "b", End::Succeeded, 2),
+            Admission::Refuse(Refusal::Succeeded(at(1)))
+        );
+        series.overwrite("data");
+        assert_eq!(
+            play(&mut series, &migration(2), "c", End::Succeeded, 2),
+            Admission::Refuse(Refusal::Overwritten)
+        );
+        assert_eq!(play(&mut series, &migration(3), "d", End::Succeeded, 2), Admission::Begin);
     }
 
     #[test]

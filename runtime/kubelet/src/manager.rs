@@ -163,9 +163,7 @@ impl Manager {
         if state.settled {
             self.release_former_address(&uid);
         } else {
-            if !known {
-                verdict = run::recall(&self.context, &pod);
-            }
+            verdict = run::recall(&self.context, &pod, !known);
             verdict = verdict.or_else(|| self.admit(&resize::allocated(&pod, &state.allocation), known));
             let references = ReferencedNames::of_pod(&pod);
             if pod.annotations().contains_key(sampan_kinds::pod_settings::HASH) {

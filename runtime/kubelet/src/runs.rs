@@ -60,7 +60,11 @@ pub fn attempt_of(pod: &Pod) -> Option<Attempt> {
     let annotation = pod.annotations().get(sampan_runs::ANNOTATION)?;
     let job =
         pod.owner_references().iter().find(|owner| owner.controller == Some(true) && owner.kind == "Job");
-    Attempt::parse(annotation, job.map_or(spec::name(pod), |job| &job.name))
+    let attempt = Attempt::parse(annotation, job.map_or(spec::name(pod), |job| &job.name))?;
+    let volumes = spec::spec(pod).into_iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let claims = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
+    let claims = claims.map(|claim| format!("{}/{}", spec::namespace(pod), claim.claim_name)).collect();
+    Some(Attempt { claims, ..attempt })
 }
 
 /// Begins the record anew at the restore of a backup of this time, because it does not match the data, or the machine has
@@ -149,10 +153,15 @@ impl RunRecords {
         has_changed
     }
 
-    /// See [`Series::recall`].
-    pub fn recall(&self, pod: &Pod, attempt: &Attempt) -> Option<Refusal> {
-        let name = file_name(spec::namespace(pod), &attempt.run);
-        self.state.lock().files.get(&name)?.series.recall(attempt, spec::uid(pod), Timestamp::now())
+    /// See [`Series::doubt`], and for a pod of which the node has no containers, [`Series::recall`].
+    pub fn recall(&self, pod: &Pod, attempt: &Attempt, is_new: bool) -> Option<Refusal> {
+        let state = self.state.lock();
+        let empty = Series::default();
+        let series =
+            state.files.get(&file_name(spec::namespace(pod), &attempt.run)).map_or(&empty, |it| &it.series);
+        let now = Timestamp::now();
+        let recalled = if is_new { series.recall(attempt, spec::uid(pod), now) } else { None };
+        recalled.or_else(|| series.doubt(attempt, &state.history, now))
     }
 
     /// Whether a pod's attempt has begun, and its end is not known.
@@ -189,16 +198,15 @@ impl RunRecords {
 
     /// Records that a copy of claims is put back, and forgets the runs whose work it takes back.
     pub fn put_back(&self, copy: &str) {
-        let State { history, files, unsaved, .. } = &mut *self.state.lock();
-        history.put_back(copy);
-        unsaved.insert(HISTORY.to_owned());
-        for (name, stored) in files {
-            let before = stored.series.clone();
-            stored.series.forget_copy(copy);
-            if stored.series != before {
-                unsaved.insert(name.clone());
-            }
-        }
+        let mut state = self.state.lock();
+        state.history.put_back(copy);
+        state.unsaved.insert(HISTORY.to_owned());
+        state.change_all(&|series| series.forget_copy(copy));
+    }
+
+    /// Records that a claim gets the data of a backup.
+    pub fn overwrite(&self, namespace: &str, claim: &str) {
+        self.state.lock().change_all(&|series| series.overwrite(&format!("{namespace}/{claim}")));
     }
 
     /// Returns when all changes are on the disk. A disk that takes no writes stops no run. Blocks.
@@ -220,6 +228,16 @@ impl RunRecords {
 }
 
 impl State {
+    fn change_all(&mut self, change: &dyn Fn(&mut Series)) {
+        for (name, stored) in &mut self.files {
+            let before = stored.series.clone();
+            change(&mut stored.series);
+            if stored.series != before {
+                self.unsaved.insert(name.clone());
+            }
+        }
+    }
+
     /// What a file is to have; `None` if it is forgotten.
     fn content(&self, name: &str) -> Option<Value> {
         if name == HISTORY {
@@ -277,5 +295,7 @@ mod tests {
         begin_anew(&paths, Timestamp::UNIX_EPOCH).unwrap();
         assert!(!RunRecords::open(&paths).was_put_back("copy"));
         assert!(matches!(again(), Admission::Refuse(Refusal::InDoubt(_))));
+        let unfinished = RunRecords::open(&paths).recall(&pod("job/1"), &attempt("job/1"), false);
+        assert!(matches!(unfinished, Some(Refusal::InDoubt(_))));
     }
 }

@@ -225,6 +225,42 @@ async fn neither_a_rollback_nor_a_restore_repeats_a_run_and_a_failed_one_leaves_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn a_backup_from_the_middle_of_a_migration_gets_its_outcome_unless_the_data_goes_back_too() {
+    let (vendor, mut server) = (Vendor::new(), crate::unattended::gateway(&[]));
+    server.start().await;
+    let (site, data) = (Site(server.client().await), server.data_dir());
+    site.configure(json!({"minReady": "0s"})).await;
+    let script = "echo begun >>/data/log; until test -e /data/go; do sleep 1; done";
+    let mut job = annotated(hook("migrate", "", ("", ""), script), json!({}));
+    job["spec"]["ttlSecondsAfterFinished"] = 0.into();
+    assert_eq!(vendor.apply(&vendor.pack("1", &[claim("data"), job]), &data, &[]), None);
+    let claim = directory(&site, "data").await;
+    site.until(&format!("{CORE}/pods"), &|pods| {
+        pods["items"][0]["status"]["phase"] == "Running" && claim.join("log").exists()
+    })
+    .await;
+    let [plain, whole] =
+        ["plain.snap", "whole.snap"].map(|name| vendor.path(name).to_str().unwrap().to_owned());
+    server.ok(&["snapshot", "save", &plain]);
+    server.ok(&["snapshot", "save", &whole, "--with-data"]);
+    std::fs::write(claim.join("go"), "").unwrap();
+    site.reaches("Ready", "version 1").await;
+    site.until(&format!("{CORE}/pods"), &|pods| pods["items"] == json!([])).await;
+
+    for (arguments, phase, message) in [
+        (vec![&*plain], "Ready", "version 1"),
+        (vec![&*whole, "--on-existing-data=replace"], "Failed", "RunInDoubt"),
+    ] {
+        server.stop();
+        server.ok(&[vec!["snapshot", "restore"], arguments].concat());
+        server.start().await;
+        Site(server.client().await).reaches(phase, message).await;
+        assert_eq!(std::fs::read_to_string(claim.join("log")).unwrap(), "begun\n");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_updater_uploads_only_newer_bundles_with_the_releases_signature() {
     let [vendor, stranger] = [Vendor::new(), Vendor::new()];
     let mut server = crate::unattended::gateway(&[]);

@@ -25,11 +25,11 @@ pub async fn admit(context: &Context, pod: &Pod) -> Result<(), Verdict> {
     Err(refuse(context, pod, &attempt, refusal))
 }
 
-/// The verdict on a pod that is new to the node, if the record has one. A pod that has succeeded here, and that a restore
+/// The verdict on a pod that has not ended, if the record has one. A pod that has succeeded here, and that a restore
 /// has brought back as unfinished, would otherwise count as lost.
-pub fn recall(context: &Context, pod: &Pod) -> Option<Verdict> {
+pub fn recall(context: &Context, pod: &Pod, is_new: bool) -> Option<Verdict> {
     let attempt = attempt_of(pod)?;
-    let refusal = context.runs.recall(pod, &attempt)?;
+    let refusal = context.runs.recall(pod, &attempt, is_new)?;
     Some(refuse(context, pod, &attempt, refusal))
 }
 

@@ -26,6 +26,11 @@ impl ClaimData {
                 if !may_replace && has_entries(&directory)? {
                     return Ok(Outcome::HasData);
                 }
+                if let Some((namespace, claim)) = sampan_volumes::directory::claim_of(&directory) {
+                    let runs = &self.manager.context().runs;
+                    runs.overwrite(namespace, claim);
+                    runs.save();
+                }
                 let place = self.beside(data::COPIES, copy, &directory)?;
                 self.begin_upload(copy, place, Size { entries: *entries, bytes: *bytes })
             }

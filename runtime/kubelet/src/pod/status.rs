@@ -32,7 +32,15 @@ pub fn status(
     };
     if let Some(verdict) = state.verdict.as_ref().filter(|verdict| verdict.rejected) {
         let phase = if verdict.reason == Refusal::SUCCEEDED { "Succeeded" } else { "Failed" };
+        // A restored database may have it as ready.
+        let mut conditions = reported.conditions.clone();
+        for condition in conditions.iter_mut().flatten() {
+            if matches!(condition.type_.as_str(), "Ready" | "ContainersReady") {
+                "False".clone_into(&mut condition.status);
+            }
+        }
         return PodStatus {
+            conditions,
             phase: Some(phase.into()),
             reason: Some(verdict.reason.clone()),
             message: Some(verdict.message.clone()),

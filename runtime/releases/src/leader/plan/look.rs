@@ -85,7 +85,9 @@ impl Look {
             unready: verdict.cause().map(|cause| (format!("{target}: {cause}"), culprit)),
             ..Self::default()
         };
-        for pod in workload.pods.iter().filter(|pod| is(pod, "Ready")) {
+        for pod in
+            workload.pods.iter().filter(|pod| is(pod, "Ready") && text(pod, "/status/phase") == "Running")
+        {
             look.ready_pods
                 .push((text(pod, "/spec/nodeName").to_owned(), text(pod, "/metadata/uid").to_owned()));
         }
