@@ -236,9 +236,10 @@ impl Runs {
         }
     }
 
-    /// Whether a live Job is that of a recorded run.
+    /// Whether a live Job is that of a recorded run, or of an earlier one with its inputs.
     pub fn knows(&self, live: &Value) -> bool {
-        self.jobs.iter().any(|record| record.owns(live))
+        let name = Run::of(live).map(|run| run.name);
+        self.jobs.iter().any(|record| record.owns(live) || name == Some(record.run("").name))
     }
 
     /// Adds a record, or replaces the one of its Job and inputs. A new run becomes the latest.
@@ -262,6 +263,16 @@ impl Runs {
     pub fn undo_since(&mut self, serial: u64) {
         for record in self.jobs.iter_mut().filter(|record| record.ended >= Some(serial)) {
             record.outcome = Outcome::Undone;
+        }
+    }
+
+    /// Records that nobody knows whether that has happened. The next update asks the node again.
+    pub fn doubt_since(&mut self, serial: u64) {
+        // A node has no record of a run that no update has asked for.
+        let is_in_doubt = |record: &&mut JobRecord| record.ended >= Some(serial) && record.serial > 0;
+        for record in self.jobs.iter_mut().filter(is_in_doubt) {
+            record.outcome = Outcome::Open;
+            *record = record.successor(self.serial + 1);
         }
     }
 

@@ -43,6 +43,8 @@ fn store(file: &Path, Notice { site, release, stamp, has_variables }: Notice) ->
             *versions = SiteVersions { site, ..SiteVersions::default() };
         }
         versions.has_variables = has_variables;
+        // A stamp that comes again may follow hooks that an earlier version has run.
+        versions.records_runs |= versions.releases.get(&release) != Some(&stamp);
         let version = stamp.version.clone();
         let replaced = versions.releases.insert(release.clone(), stamp);
         versions.previous.extend(replaced.filter(|old| old.version != version).map(|old| (release, old)));

@@ -25,7 +25,7 @@ use super::restore::stamp_version;
 use crate::api::error::ReleaseError;
 use crate::api::inventory::{object_error, targets};
 use crate::api::{Release, optional};
-use crate::model::calls::stamps::Notice;
+use crate::model::calls::stamps::{Notice, UNFINISHED_PREFIX};
 use crate::model::package::Rendering;
 use crate::model::state::Revision;
 use crate::sources::source_change::source_changes;
@@ -238,8 +238,10 @@ impl<'a> Shell<'a> {
             }
             Effect::AdmitNodes => {
                 let ahead = format!("{AHEAD_PREFIX}{}", release.name);
-                let patch =
-                    json!({"metadata": {"annotations": {ahead: null, sampan_api::sites::CAUGHT_UP: at.now}}});
+                let unfinished = format!("{UNFINISHED_PREFIX}{}", release.name);
+                let annotations =
+                    json!({ahead: null, unfinished: null, sampan_api::sites::CAUGHT_UP: at.now});
+                let patch = json!({"metadata": {"annotations": annotations}});
                 let path = format!("/api/v1/namespaces/{}", at.site.map_or("", |(namespace, _)| namespace));
                 applier.request(Method::PATCH, &path, Some(&patch)).await?;
             }

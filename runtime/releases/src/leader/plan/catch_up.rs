@@ -4,19 +4,19 @@
 //! database loses all workloads of the older version with their pods: a rolling update would start these once more.
 //! Claims and all other objects stay.
 
-use std::cmp::Ordering;
-
+use sampan_api::meta::ObjectMeta;
 use sampan_bundle::{Hook, HookEvent};
 use serde_json::Value;
 
 use super::action::{Query, Version};
 use super::jobs;
 use super::turn::{Flow, Turn, pending};
+use crate::model::calls::stamps::UNFINISHED_PREFIX;
 use crate::model::state::{Report, Switch, Update, compare_versions};
 
-/// The hooks before and after the objects. Those of the version that the site has have run already.
-fn hook_events(order: Ordering, hooks: &[Value]) -> (Option<HookEvent>, Option<HookEvent>) {
-    if order.is_eq() {
+/// The hooks before and after the objects. Those of a version that the site has installed have run already.
+fn hook_events(is_installed: bool, hooks: &[Value]) -> (Option<HookEvent>, Option<HookEvent>) {
+    if is_installed {
         return (None, None);
     }
     let has_early_hook =
@@ -34,8 +34,11 @@ pub(super) fn switch(turn: &Turn<'_>, next: &Update) -> Flow<Report> {
     let found = turn.need(turn.seen.found.as_ref(), || Query::Snapshot(version.clone(), nothing.clone()))?;
     let runs = jobs::request(turn, &version, &nothing, &|_| true)?;
     let reported = turn.at.status.ahead.as_ref().map_or("", |ahead| ahead.version.as_str());
-    let order = compare_versions(&next.revision.bundle.version, reported);
-    let (pre_hooks, post_hooks) = hook_events(order, &version.hooks);
+    let namespace = turn.at.site.map_or("", |(namespace, _)| namespace);
+    let namespace = turn.get(format!("/api/v1/namespaces/{namespace}"))?.unwrap_or(&Value::Null);
+    let unfinished = ObjectMeta::of(namespace).annotation(&format!("{UNFINISHED_PREFIX}{}", turn.at.name));
+    let is_same = compare_versions(&next.revision.bundle.version, reported).is_eq();
+    let (pre_hooks, post_hooks) = hook_events(is_same && unfinished != Some(reported), &version.hooks);
     let switch = Switch { snapshot: found.key.clone(), pre_hooks, post_hooks, runs, ..Switch::default() };
     Ok(Report::Cleared(Box::new(switch)))
 }
@@ -50,12 +53,12 @@ mod tests {
     fn only_a_newer_version_runs_hooks_and_only_early_ones_need_the_nodes_first() {
         let hook = |event: &str| json!({"metadata": {"annotations": {"helm.sh/hook": event}}});
         let late = Some(HookEvent::PostUpgrade);
-        for (order, event, expected) in [
-            (Ordering::Equal, "pre-upgrade", (None, None)),
-            (Ordering::Greater, "pre-upgrade", (Some(HookEvent::PreUpgrade), late)),
-            (Ordering::Greater, "pre-install", (None, late)),
+        for (is_installed, event, expected) in [
+            (true, "pre-upgrade", (None, None)),
+            (false, "pre-upgrade", (Some(HookEvent::PreUpgrade), late)),
+            (false, "pre-install", (None, late)),
         ] {
-            assert_eq!(hook_events(order, &[hook(event)]), expected);
+            assert_eq!(hook_events(is_installed, &[hook(event)]), expected);
         }
     }
 }

@@ -67,10 +67,13 @@ fn run_of(turn: &Turn<'_>, next: &Update, progress: &Hooks, target: &Target) -> 
         _ => ("after", Direction::Forward),
     };
     let copy = next.copy.clone().filter(|_| direction == Direction::Forward);
+    // A site that is ahead continues an update whose number only its nodes know. The lowest one matches any of their records.
+    let is_catching_up = turn.at.status.ahead.is_some() && turn.at.status.fallback().is_none();
+    let serial = if is_catching_up { 0 } else { turn.runs().serial };
     Run {
         series: jobs::series(turn),
         name: format!("{place}/{target}/{}", guard::id_of(&next.revision)),
-        serial: turn.runs().serial,
+        serial,
         due: Some(progress.since),
         direction: Some(direction),
         copy,

@@ -48,7 +48,7 @@ use crate::model::state::{PeerWait, PendingEvent, Report, Stage, Update};
 /// What a turn is about. Each has a turn of its own, so that no more than two versions are in memory at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Concern {
-    /// What earlier updates have left: rejections, guards and copies.
+    /// What earlier updates have left: an admission, rejections, guards and copies.
     Leftovers,
     /// The running release.
     Running,
@@ -107,6 +107,7 @@ pub(super) fn plan(concern: Concern, at: Situation<'_>, memory: &Memory, seen: &
 }
 
 fn tend_leftovers(turn: &mut Turn<'_>) -> Flow<()> {
+    stamps::complete_admission(turn)?;
     inputs::retry_rejected(turn)?;
     copies::recall(turn)?;
     guard::disarm(turn)?;

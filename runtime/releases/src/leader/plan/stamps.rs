@@ -36,14 +36,11 @@ pub(super) fn stamp_update(turn: &mut Turn<'_>, next: &Update) -> Flow<()> {
 
 /// Lets the site's nodes connect again. The ledger must have the update's version by now.
 fn admit_nodes(turn: &mut Turn<'_>, next: &Update) -> Flow<()> {
-    if turn.at.site.is_some_and(|(_, assignment)| assignment.reported.is_some()) {
-        if turn.at.status.is_fenced() {
-            // This comes first: a missing annotation would otherwise count as a permission to go back.
-            turn.changes.push(Change::Admit);
-            turn.pause = Duration::ZERO;
-            return pending("the site's nodes are admitted");
-        }
-        turn.ensure(Effect::AdmitNodes)?;
+    if turn.at.status.is_fenced() {
+        // This comes first: a missing annotation would otherwise count as a permission to go back.
+        turn.changes.push(Change::Admit);
+        turn.pause = Duration::ZERO;
+        return pending("the site's nodes are admitted");
     }
     if next.step() == Step::Applying {
         // The preparation could not give the nodes the images, which the hooks need.
@@ -51,6 +48,17 @@ fn admit_nodes(turn: &mut Turn<'_>, next: &Update) -> Flow<()> {
         turn.distribute(&version, Task::Stage)?.online()?;
     }
     Ok(())
+}
+
+/// Removes the annotation that refuses the site's nodes, once the status has admitted them. Another update may have begun since.
+pub(super) fn complete_admission(turn: &Turn<'_>) -> Flow<()> {
+    let reported = turn.at.site.and_then(|(_, assignment)| assignment.reported.as_ref());
+    match &turn.at.status.ahead {
+        Some(ahead) if ahead.is_admitted && reported == Some(&ahead.version) => {
+            turn.ensure(Effect::AdmitNodes)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Stamps the running version, for nodes that are new or have missed a rollback. Returns whether all that are ready have

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::ledger::Ledger;
 use crate::api::error::ReleaseError;
 use crate::api::{COMPONENT, escape, optional};
-use crate::model::calls::stamps::{DOWNGRADE_PREFIX, SiteVersions, Stamp};
+use crate::model::calls::stamps::{DOWNGRADE_PREFIX, SiteVersions, Stage, Stamp, UNFINISHED_PREFIX};
 use crate::model::package::UNVERSIONED;
 use crate::model::state::compare_versions;
 use crate::model::workloads::site_of;
@@ -42,7 +42,12 @@ struct Plan<'a> {
     is_ahead: bool,
 }
 
-fn plan<'a>(reported: &'a BTreeMap<String, Stamp>, ledger: &Ledger, annotations: &Annotations) -> Plan<'a> {
+fn plan<'a>(
+    reported: &'a BTreeMap<String, Stamp>,
+    records_runs: bool,
+    ledger: &Ledger,
+    annotations: &Annotations,
+) -> Plan<'a> {
     let mut plan = Plan::default();
     let may_go_back = |release: &str, version: &str| {
         annotations.get(&format!("{DOWNGRADE_PREFIX}{release}")).is_some_and(|from| {
@@ -64,6 +69,13 @@ fn plan<'a>(reported: &'a BTreeMap<String, Stamp>, ledger: &Ledger, annotations:
         if is_news {
             ahead.insert(release, &stamp.version);
             plan.annotations.insert(format!("{AHEAD_PREFIX}{release}"), Some(stamp.version.clone()));
+        }
+        // The hooks of an unfinished update may not have run, and only a node's record can tell.
+        let unfinished = format!("{UNFINISHED_PREFIX}{release}");
+        if stamp.stage == Stage::Switching && is_news && records_runs {
+            plan.annotations.insert(unfinished, Some(stamp.version.clone()));
+        } else if stamp.stage == Stage::Installed && annotations.get(&unfinished) == Some(&stamp.version) {
+            plan.annotations.insert(unfinished, None);
         }
     }
     for (release, version) in ahead {
@@ -125,7 +137,8 @@ async fn is_ahead(applier: &Applier, node: &str, report: &SiteVersions) -> Resul
     let mut ledger = Ledger::read(applier, site).await?;
     let annotations = namespace.pointer("/metadata/annotations").map(sampan_client::from_json::<Annotations>);
     let reported = without_running(applier, report, &ledger).await?;
-    let mut plan = plan(&reported, &ledger, &annotations.and_then(Result::ok).unwrap_or_default());
+    let mut plan =
+        plan(&reported, report.records_runs, &ledger, &annotations.and_then(Result::ok).unwrap_or_default());
     if registered.is_none() {
         // Without its Node, nothing proves the node's site, so its report changes nothing.
         return Ok(plan.is_ahead);
@@ -196,7 +209,6 @@ async fn annotate(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::calls::stamps::Stage;
 
     /// `a:1` is the stamp with the ID `a` and the version 1, and `a:1?` one of a switch to that version.
     fn stamp(short: &str) -> Stamp {
@@ -228,7 +240,7 @@ mod tests {
             (&["a:1", "c:10"], "b:9", false),
         ] {
             let reported = BTreeMap::from([("shop".to_owned(), stamp(reported))]);
-            let plan = plan(&reported, &ledger(known), &Annotations::new());
+            let plan = plan(&reported, true, &ledger(known), &Annotations::new());
             assert_eq!(
                 (plan.is_ahead, plan.annotations.len()),
                 (expected, usize::from(expected)),
@@ -240,18 +252,22 @@ mod tests {
     #[test]
     fn all_nodes_of_a_site_wait_until_a_permission_names_its_version() {
         let (ahead, downgrade) = ("ahead.sampan.dev/shop", "downgrade.sampan.dev/shop");
+        let unfinished = "unfinished.sampan.dev/shop";
         for (reported, annotations, changes, is_ahead, accepted) in [
             ("a:1", json!({ahead: "2"}), json!({}), true, 0),
             ("b:2", json!({ahead: "3"}), json!({}), true, 0),
             ("c:3", json!({ahead: "2", downgrade: "2"}), json!({ahead: "3"}), true, 0),
             ("b:2", json!({ahead: "2", downgrade: "true"}), json!({}), true, 0),
             ("b:2", json!({ahead: "2", downgrade: "2"}), json!({ahead: null, downgrade: null}), false, 1),
+            ("b:2?", json!({}), json!({ahead: "2", unfinished: "2"}), true, 0),
+            ("c:2", json!({ahead: "2", unfinished: "2"}), json!({unfinished: null}), true, 0),
             // A node that has missed the last updates does not use up the permission.
             ("b:2", json!({ahead: "3", downgrade: "3"}), json!({}), false, 1),
             ("a:1", json!({ahead: "3", downgrade: "3"}), json!({}), false, 0),
         ] {
             let reported = BTreeMap::from([("shop".to_owned(), stamp(reported))]);
-            let plan = plan(&reported, &ledger(&["a:1"]), &serde_json::from_value(annotations).unwrap());
+            let plan =
+                plan(&reported, true, &ledger(&["a:1"]), &serde_json::from_value(annotations).unwrap());
             assert_eq!(
                 (json!(plan.annotations), plan.is_ahead, plan.accepted.len()),
                 (changes, is_ahead, accepted)

@@ -308,3 +308,49 @@ fn a_rollback_that_follows_an_upgrade_of_sampan_restores_jobs_and_takes_back_wor
     assert_eq!(outcome(&simulation.settle()), ("RolledBack", "1.0.0"));
     assert_eq!(outcome(&simulation.install(&Edition { number: 4, ..Edition::new(3) })), ("Ready", "4.0.0"));
 }
+
+#[test]
+fn a_newer_bundle_that_comes_while_a_site_is_admitted_does_not_leave_it_refused() {
+    let mut simulation = running(SITE, &Edition::new(1));
+    simulation.befall(Incident::Backup);
+    simulation.install(&Edition::new(2));
+    simulation.befall(Incident::Restore(0));
+    assert!(
+        simulation.run_until(100, &|_, status| status.ahead.as_ref().is_some_and(|ahead| ahead.is_admitted))
+    );
+    assert_eq!(outcome(&simulation.install(&Edition::new(3))), ("Ready", "3.0.0"));
+}
+
+#[test]
+fn a_site_whose_server_was_lost_during_an_update_runs_the_hooks_that_it_has_not_run() {
+    for step in [Step::Applying, Step::Verifying] {
+        let mut simulation = running(SITE, &hooked(1));
+        simulation.befall(Incident::Backup);
+        simulation.offer(&hooked(2));
+        simulation.reach(step);
+        assert!(
+            simulation
+                .run_until(10, &|simulation, _| simulation.node.stamp.as_ref().unwrap().version == "2.0.0")
+        );
+        simulation.befall(Incident::Restore(0));
+        assert_eq!(outcome(&simulation.settle()), ("Ready", "2.0.0"));
+        assert_eq!(["prepare 2", "migrate to 2", "announce 2"].map(|work| simulation.starts(work)), [1; 3]);
+    }
+}
+
+#[test]
+fn a_site_that_is_ahead_runs_a_job_again_whose_work_was_taken_back_after_the_backup() {
+    let mut simulation = running(Setup { copies_claims: true, ..SITE }, &Edition::new(1));
+    simulation.offer(&Edition::new(2).with(Defect::LateWeb));
+    assert!(simulation.run_until(100, &|_, status| status.probation.is_some()));
+    simulation.befall(Incident::Backup);
+    simulation.settle();
+    simulation.offer(&Edition { number: 3, ..Edition::new(2) });
+    assert!(
+        simulation
+            .run_until(100, &|simulation, _| simulation.node.stamp.as_ref().unwrap().version == "3.0.0")
+    );
+    simulation.befall(Incident::Restore(0));
+    assert_eq!(outcome(&simulation.settle()), ("Ready", "3.0.0"));
+    assert_eq!(simulation.starts("migrate to 2"), 1);
+}

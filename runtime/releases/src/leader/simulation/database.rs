@@ -36,6 +36,8 @@ pub(super) struct Database {
     pub(super) stamps: Vec<Stamp>,
     /// The version by which the site is ahead.
     pub(super) ahead: Option<String>,
+    /// The same if it has not completed its update to it.
+    pub(super) unfinished: Option<String>,
 }
 
 /// A new UID. The counter is not in the database, so a restore repeats none.
@@ -90,7 +92,9 @@ impl Database {
     /// Takes in the report of a node that connects.
     pub(super) fn hear_stamp(&mut self, stamp: Option<&Stamp>) {
         if let Some(stamp) = stamp.filter(|stamp| stamp.is_ahead_of(&self.stamps)) {
-            self.ahead.get_or_insert_with(|| stamp.version.clone());
+            // The simulated versions have one digit, so they are in order as text.
+            self.ahead = self.ahead.take().max(Some(stamp.version.clone()));
+            self.unfinished = (stamp.stage == Stage::Switching).then(|| stamp.version.clone());
         }
     }
 

@@ -21,6 +21,8 @@ use crate::model::workloads::text;
 const WORK_TIME: u64 = 2;
 const SLOW_WORK_TIME: u64 = 60;
 const LATE_FAILURE_TIME: u64 = 18;
+/// How many seconds a claim stays closed for a rollback that nobody completes.
+const CLOSING_TIME: u64 = 300;
 
 #[derive(Clone, Copy)]
 pub(super) struct Time {
@@ -113,7 +115,8 @@ pub(super) struct Node {
     copies: BTreeMap<String, Data>,
     /// The copies that are put back. What they have replaced stays on the disk.
     replaced: Vec<String>,
-    is_closed: bool,
+    /// For so many more seconds the claim takes no new pods.
+    closed_for: u64,
     guard: Option<Guard>,
 }
 
@@ -128,7 +131,7 @@ impl Node {
     }
 
     pub(super) fn is_at_rest(&self) -> bool {
-        self.is_connected && self.working.is_empty()
+        self.is_connected && self.working.is_empty() && self.closed_for == 0
     }
 
     pub(super) fn has_guard(&self) -> bool {
@@ -139,7 +142,7 @@ impl Node {
     pub(super) fn restart(&mut self) {
         self.stop_work();
         self.is_connected = false;
-        self.is_closed = false;
+        self.closed_for = 0;
         if let Some(guard) = &mut self.guard {
             guard.judge = Judge::default();
         }
@@ -172,6 +175,7 @@ impl Node {
     /// One second. Returns what has happened, for the journal.
     pub(super) fn tick(&mut self, database: &mut Database, time: Time) -> Vec<String> {
         let mut journal = Vec::new();
+        self.closed_for = self.closed_for.saturating_sub(1);
         for (pod, (end, has_succeeded)) in self.working.clone() {
             if end <= time.second {
                 self.end(&pod, has_succeeded);
@@ -240,7 +244,7 @@ impl Node {
             };
             return None;
         }
-        if self.is_closed || self.has_gone_back() {
+        if self.closed_for > 0 || self.has_gone_back() {
             return None;
         }
         let (work, behaviour) = program(&pod.spec);
@@ -322,7 +326,7 @@ impl Node {
         self.runs.forget_copy(copy);
         self.data = data;
         self.replaced.push(copy.to_owned());
-        self.is_closed = false;
+        self.closed_for = 0;
     }
 
     pub(super) fn call_claims(&mut self, task: &data::Task) -> Outcome {
@@ -332,7 +336,7 @@ impl Node {
             }
             data::Task::Close { copy, .. } | data::Task::Replace { copy, .. } => {
                 if self.copies.contains_key(copy) {
-                    self.is_closed = true;
+                    self.closed_for = CLOSING_TIME;
                     if matches!(task, data::Task::Close { .. }) || !self.working.is_empty() {
                         return Outcome::Busy(Vec::new());
                     }
@@ -345,7 +349,7 @@ impl Node {
                 };
             }
             data::Task::Recall { copy } if self.history.was_put_back(copy) => return Outcome::PutBack,
-            data::Task::Discard { copy } => self.is_closed &= self.copies.remove(copy).is_none(),
+            data::Task::Discard { copy } if self.copies.remove(copy).is_some() => self.closed_for = 0,
             _ => {}
         }
         Outcome::Done

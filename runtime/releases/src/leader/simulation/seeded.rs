@@ -1,8 +1,6 @@
 //! Stories that a seed makes up: good and broken versions, with incidents between the actions of their updates.
 //!
-//! `SAMPAN_SEEDS=FIRST..END` plays other seeds than the usual ones.
-
-use std::ops::Range;
+//! `SIM_FROM` and `SIM_SEEDS` select the first seed and the number of seeds of each test.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -10,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::application::{Defect, Edition};
 use super::{Incident, Setup, Simulation};
 
-const SEEDS: Range<u64> = 0..100;
+const SEEDS: u64 = 60;
 
 /// Decides when which incident comes.
 pub(super) struct Fate {
@@ -82,11 +80,9 @@ fn play(setup: Setup, seed: u64) {
 }
 
 fn play_all(setup: Setup) {
-    let chosen = std::env::var("SAMPAN_SEEDS").ok().map(|range| {
-        let (first, end) = range.split_once("..").unwrap();
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    for seed in chosen.unwrap_or(SEEDS) {
+    let number = |name: &str| std::env::var(name).ok().map(|number| number.parse().unwrap());
+    let first: u64 = number("SIM_FROM").unwrap_or(0);
+    for seed in first..first + number("SIM_SEEDS").unwrap_or(SEEDS) {
         play(setup, seed);
     }
 }

@@ -79,7 +79,13 @@ impl Simulation {
             }
             Query::Nodes => seen.nodes = Some(vec![self.node_object()]),
             Query::Get(path) => {
-                let object = if path.contains("/nodes/") { self.node_object() } else { volume() };
+                let object = match path.split('/').nth(3) {
+                    Some("nodes") => self.node_object(),
+                    Some("namespaces") => {
+                        json!({"metadata": {"annotations": {"unfinished.sampan.dev/shop": self.database.unfinished}}})
+                    }
+                    _ => volume(),
+                };
                 seen.objects.insert(path, Some(object));
             }
             Query::Claims => {

@@ -9,6 +9,8 @@ use crate::model::state::compare_versions;
 /// What precedes a Release's name in the annotation of a site's namespace with an administrator's permission to go back
 /// from the version by which the site is ahead. It is used once.
 pub(crate) const DOWNGRADE_PREFIX: &str = "downgrade.sampan.dev/";
+/// The same for the annotation with that version if the site has not completed its update to it.
+pub(crate) const UNFINISHED_PREFIX: &str = "unfinished.sampan.dev/";
 
 /// One change of a site's version. The same version gets a new stamp each time that the site changes to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +50,9 @@ pub(crate) struct SiteVersions {
     /// Whether the site has variables of its own.
     #[serde(default)]
     pub(crate) has_variables: bool,
+    /// Whether the node has recorded its runs since its last stamp, which version 0.6 does not.
+    #[serde(default)]
+    pub(crate) records_runs: bool,
 }
 
 /// The name of the call.

@@ -40,11 +40,15 @@ impl Status {
         if self.ahead.as_ref().is_some_and(|ahead| ahead.version == *version) {
             return Vec::new();
         }
+        // What has run before the backup has still run, unless a rollback has put back a copy since.
+        let mut runs = self.runs.take();
+        if let Some((runs, serial)) = runs.as_mut().zip(self.copies.iter().map(|copy| copy.serial).min()) {
+            runs.doubt_since(serial);
+        }
         *self = Self {
             ahead: Some(Ahead { version: version.clone(), is_admitted: false }),
             site: self.site.take(),
-            // What has run before the backup has still run.
-            runs: self.runs.take(),
+            runs,
             kept: std::mem::take(&mut self.kept),
             conditions: std::mem::take(&mut self.conditions),
             ..Self::default()
