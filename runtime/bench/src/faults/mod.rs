@@ -290,7 +290,18 @@ async fn missing_anywhere(
 ) -> Result<Vec<String>, BenchError> {
     let mut lost = Vec::new();
     for client in &cluster.clients {
-        lost.extend(acknowledged.missing(current(client), from).await?);
+        let deadline = Instant::now() + wait::RECOVERY_TIMEOUT;
+        let missing = loop {
+            match acknowledged.missing(current(client), from).await {
+                // Another election may follow the first write after a fault.
+                Err(BenchError::Api(error)) if Instant::now() < deadline => {
+                    println!("reading again: {error}")
+                }
+                missing => break missing?,
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        };
+        lost.extend(missing);
     }
     lost.sort();
     lost.dedup();

@@ -11,7 +11,7 @@ use super::{Cluster, current};
 use crate::node::BenchError;
 
 /// How long the cluster may take to recover.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) async fn wait_kubeconfig(servers: &mut [Server]) -> Result<(), BenchError> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
