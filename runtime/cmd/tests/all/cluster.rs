@@ -95,10 +95,16 @@ impl Cluster {
     }
 
     pub(crate) async fn start_as(privileges: Privileges, extra: &[&str]) -> Self {
+        let mut cluster = Self::prepared(privileges, extra);
+        cluster.resume().await;
+        cluster
+    }
+
+    /// A cluster that has the code of the built-in images, and has not started yet.
+    pub(crate) fn prepared(privileges: Privileges, extra: &[&str]) -> Self {
         let mut cluster = Self::new(privileges, extra);
         cluster.directory.assign_loopback_ranges();
         shared_code::copy_to(&cluster.data_dir());
-        cluster.resume().await;
         cluster
     }
 

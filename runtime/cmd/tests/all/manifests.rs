@@ -280,7 +280,7 @@ async fn a_save_removes_a_secrets_key_and_the_stuck_job_of_a_cron_job_and_repeat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dev_gives_a_finished_job_its_time_to_live_but_not_a_suspended_one() {
+async fn dev_lets_a_finished_job_delete_itself_but_not_a_suspended_one() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("app.yaml");
     let pod =
@@ -289,7 +289,7 @@ async fn dev_gives_a_finished_job_its_time_to_live_but_not_a_suspended_one() {
         let spec = format!("{{suspend: {is_suspended}, ttlSecondsAfterFinished: 0, template: {pod}}}");
         format!("{{apiVersion: batch/v1, kind: Job, metadata: {{name: {name}}}, spec: {spec}}}")
     };
-    // The suspended Job comes first, so it would have its time to live before the other one is gone.
+    // The suspended Job comes first, so it would be marked as recorded before the other one is gone.
     fs::write(&file, [job("later", true), job("once", false)].join("\n---\n")).unwrap();
     let cluster = Cluster::start_with(&[file.to_str().unwrap()]).await;
     cluster.said("job.batch/once created").await;
@@ -299,7 +299,10 @@ async fn dev_gives_a_finished_job_its_time_to_live_but_not_a_suspended_one() {
         assert!(Instant::now() < deadline, "the finished Job has not deleted itself");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert_eq!(jobs.get("later").await.unwrap().spec.unwrap().ttl_seconds_after_finished, None);
+    let annotations = jobs.get("later").await.unwrap().metadata.annotations.unwrap();
+    assert!(
+        annotations.contains_key("sampan.dev/run") && !annotations.contains_key("sampan.dev/run-recorded")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

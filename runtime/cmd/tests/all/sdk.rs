@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, is_ready, restarts_of, sampan};
 use crate::examples::eventually;
+use crate::privileges::Privileges;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
@@ -29,7 +30,11 @@ async fn a_pod_follows_its_config_map_and_decides_whether_it_is_ready() {
     for (name, content) in [("sampan.yaml", file), ("map.json", map), ("pod.json", pod)] {
         std::fs::write(project.path().join(name), content.to_string()).unwrap();
     }
-    let cluster = Cluster::start_with(&[project.path().to_str().unwrap()]).await;
+    let mut cluster = Cluster::prepared(Privileges::usual(), &[project.path().to_str().unwrap()]);
+    // This compiles the guest. Beside other tests, the compiler's low priority can make that take longer than any wait below.
+    let import = ["image", "import", "test/guest:1", &format!("{ROOT}/modules/dist/sdkguest.wasm"), "-d"];
+    assert!(sampan().args(import).arg(cluster.data_dir()).status().unwrap().success());
+    cluster.resume().await;
     cluster.said("pod/guest created").await;
     assert!(!is_ready(&cluster.wait_for_phase("guest", "Running").await));
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client().await);
