@@ -74,6 +74,14 @@ fn version(revision: &Revision, rendering: Rendering) -> Version {
     Version { revision: Some(revision.clone()), rendering: Arc::new(rendering) }
 }
 
+/// Records the objects that a version takes over from others than the previous one.
+async fn take_over(release: &Release, version: &Version, previous: &Version) -> Result<Found, ReleaseError> {
+    let found = objects::snapshot(release, &version.objects, &previous.objects).await?;
+    let has_workloads = found.iter().any(|object| sampan_readiness::pod_selector(object).is_some());
+    let targets = targets(&release.applier, &found).await?;
+    Ok(Found { key: release.put(&found.into()).await?, targets, has_workloads })
+}
+
 impl<'a> Shell<'a> {
     pub(super) fn new(release: &'a Release) -> Self {
         Self { release, variables: None, completed: nodes::Completed::new(), confirmed: HashSet::new() }
@@ -159,11 +167,7 @@ impl<'a> Shell<'a> {
                 seen.holders = Some(nodes::holders(release, all, &foreign).await?);
             }
             Query::Snapshot(version, previous) => {
-                let found = objects::snapshot(release, &version.objects, &previous.objects).await?;
-                let has_workloads =
-                    found.iter().any(|object| sampan_readiness::pod_selector(object).is_some());
-                let targets = targets(applier, &found).await?;
-                seen.found = Some(Found { key: release.put(&found.into()).await?, targets, has_workloads });
+                seen.found = Some(take_over(release, &version, &previous).await?);
             }
             Query::Inventory => {
                 let (recorded, _) = release.inventory().read(applier).await?;
