@@ -102,7 +102,7 @@ impl Cluster {
 
     /// A cluster that has the code of the built-in images, and has not started yet.
     pub(crate) fn prepared(privileges: Privileges, extra: &[&str]) -> Self {
-        let mut cluster = Self::new(privileges, extra);
+        let cluster = Self::new(privileges, extra);
         cluster.directory.assign_loopback_ranges();
         shared_code::copy_to(&cluster.data_dir());
         cluster
