@@ -71,7 +71,7 @@ pub enum JobState {
     Absent,
     /// The Job of another run.
     Other,
-    /// The Job of another run, which is being deleted.
+    /// A Job that is being deleted, and is another run's or has not ended.
     Leaving,
     /// The run's Job, which has not ended.
     Active,
@@ -266,7 +266,8 @@ impl Runs {
         }
     }
 
-    /// Records that nobody knows whether that has happened. The next update asks the node again.
+    /// Reopens the runs that have ended since the switch of the update with this number, because a rollback may have taken
+    /// their work back. The next update asks the node about them.
     pub fn doubt_since(&mut self, serial: u64) {
         // A node has no record of a run that no update has asked for.
         let is_in_doubt = |record: &&mut JobRecord| record.ended >= Some(serial) && record.serial > 0;

@@ -265,11 +265,14 @@ impl Series {
     /// Decides about a pod that the database has as unfinished, before any start. Its containers may have ended after the
     /// backup whose data its claims have now.
     pub fn doubt(&self, attempt: &Attempt, history: &History, now: Timestamp) -> Option<Refusal> {
-        history.doubt(&attempt.run, now).filter(|_| self.position(&attempt.run).is_none())
+        if self.position(&attempt.run).is_some() {
+            return None;
+        }
+        history.doubt(&attempt.run, now)
     }
 
     /// Decides about a pod that is new to the node: a restore may have brought it back after its success, or its run may be
-    /// older than the record. Later that says nothing, because newer runs pass a pod that waits for its image.
+    /// older than the record. It is asked only at the arrival, because newer runs may pass a pod that waits for its image.
     pub fn recall(&self, attempt: &Attempt, pod: &str, now: Timestamp) -> Option<Refusal> {
         if let Some(record) = self.position(&attempt.run).and_then(|position| self.runs.get(position)) {
             let own = record.attempts.iter().find(|own| own.pod == pod && own.end == Some(End::Succeeded))?;

@@ -149,7 +149,9 @@ impl RunRecords {
     pub fn follow_clock(&self) -> bool {
         let mut state = self.state.lock();
         let has_changed = state.history.follow_clock(Timestamp::now());
-        state.unsaved.extend(has_changed.then(|| HISTORY.to_owned()));
+        if has_changed {
+            state.unsaved.insert(HISTORY.to_owned());
+        }
         has_changed
     }
 

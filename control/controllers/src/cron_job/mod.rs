@@ -73,7 +73,8 @@ pub(crate) fn run(
         controller_key::<CronJob>(&change.object().metadata).into_iter().for_each(|key| sender.add(key));
     });
     let waiting = Arc::new(parking_lot::Mutex::new(HashSet::new()));
-    let (sender, woken) = (queue.clone(), Arc::clone(&waiting));
+    let sender = queue.clone();
+    let woken = Arc::clone(&waiting);
     informers.on_change(move |change: &Change<Node>| {
         // The next look would come with the next scheduled time, which takes the place of the missed one.
         if offline::has_returned(change) {
@@ -115,6 +116,7 @@ impl Controller {
         let Some(cron_job) = self.cron_jobs.get(&key) else {
             self.expectations.forget(&key);
             self.made.lock().remove(&key);
+            self.waiting.lock().remove(&key);
             return Ok(Next::Wait);
         };
         let made = self.made.lock().get(&key).copied();

@@ -17,8 +17,10 @@ fn name(job: &Job) -> &str {
 
 /// The run as which a Job was applied, until its outcome is recorded. A Job that needs pods after that is a user's copy.
 fn applied(job: &Job) -> Option<Run> {
-    let unrecorded = annotation(job, ANNOTATION).filter(|_| annotation(job, RECORDED).is_none())?;
-    Run::parse(unrecorded, name(job))
+    if annotation(job, RECORDED).is_some() {
+        return None;
+    }
+    Run::parse(annotation(job, ANNOTATION)?, name(job))
 }
 
 /// Whether whoever has applied a Job has yet to record its outcome.

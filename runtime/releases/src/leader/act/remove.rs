@@ -143,7 +143,7 @@ pub(super) async fn remove_workloads(release: &Release) -> Result<Option<Target>
         // A StatefulSet may own its claims. Any other workload stays until its pods are gone.
         let policy = if target.is("apps", "StatefulSet") { "Orphan" } else { "Foreground" };
         let prefix = if target.group().is_empty() { "api" } else { "apis" };
-        let (version, plural) = (&target.api_version, &target.plural);
+        let Target { api_version: version, plural, .. } = target;
         let path =
             format!("/{prefix}/{version}/namespaces/{}/{plural}/{}", site.namespace, escape(&target.name));
         delete_with(release, &path, json!({"propagationPolicy": policy})).await?;

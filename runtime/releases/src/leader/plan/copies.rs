@@ -122,7 +122,7 @@ pub(super) fn copy(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
 /// work that the status records. Each leader asks once.
 pub(super) fn recall(turn: &mut Turn<'_>) -> Flow<()> {
     let status = turn.at.status;
-    let switched = status.next.as_ref().filter(|_| status.has_switched());
+    let switched = if status.has_switched() { status.next.as_ref() } else { None };
     let name = match switched {
         Some(next) if next.step() > Step::Verifying || matches!(next.stage, Stage::Copying(_)) => None,
         Some(next) => next.copy.as_ref(),

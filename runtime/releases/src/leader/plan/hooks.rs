@@ -66,7 +66,7 @@ fn run_of(turn: &Turn<'_>, next: &Update, progress: &Hooks, target: &Target) -> 
         HookEvent::PreInstall | HookEvent::PreUpgrade => ("before", Direction::Forward),
         _ => ("after", Direction::Forward),
     };
-    let copy = next.copy.clone().filter(|_| direction == Direction::Forward);
+    let copy = if direction == Direction::Forward { next.copy.clone() } else { None };
     // A site that is ahead continues an update whose number only its nodes know. The lowest one matches any of their records.
     let is_catching_up = turn.at.status.ahead.is_some() && turn.at.status.fallback().is_none();
     let serial = if is_catching_up { 0 } else { turn.runs().serial };
@@ -84,7 +84,7 @@ fn run_of(turn: &Turn<'_>, next: &Update, progress: &Hooks, target: &Target) -> 
 /// Works on the next hook of a version. The report is `Done` when all have succeeded and are cleaned up.
 pub(super) fn run(turn: &mut Turn<'_>, next: &Update, progress: &Hooks, version: &Version) -> Flow<Report> {
     let hooks = in_order(version, progress.event, next.basis);
-    let current = hooks.get(progress.done).filter(|_| progress.failure.is_none());
+    let current = if progress.failure.is_some() { None } else { hooks.get(progress.done) };
     let Some((position, _, hook)) = current else {
         for (number, (position, _, hook)) in hooks.iter().enumerate().take(progress.done + 1).rev() {
             let policy =

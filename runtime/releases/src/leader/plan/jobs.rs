@@ -131,8 +131,8 @@ pub(super) fn request(
         let is_current = |record: &&JobRecord| !record.is_retired || is_among(&running, record);
         let known = runs.find(&job.name, &job.inputs).filter(is_current).map(|record| observed(record, look));
         let record = match known {
-            // Somebody may have made a failed Job again by hand.
             Some(record) if record.outcome == Outcome::Succeeded => Some(record),
+            // Somebody may have made a failed Job again by hand.
             known => found(turn, version, job, &runs)?.or(known),
         };
         let is_asked = turn.at.status.is_repeat() && turn.at.site.is_none();
@@ -213,7 +213,7 @@ pub(super) fn treat(turn: &mut Turn<'_>, next: &Update, version: &Version, occas
             (Treatment::Keep, _) => turn.ensure(Effect::ChangeJob(version.clone(), job.position))?,
             (Treatment::Create, Some(record)) if !record.is_found() => {
                 // A suspended Job may be resumed at any time, long after the copy.
-                let copy = next.copy.clone().filter(|_| !job.is_suspended);
+                let copy = if job.is_suspended { None } else { next.copy.clone() };
                 let run = Run { due: Some(next.since), copy, ..record.run(&series(turn)) };
                 turn.ensure(Effect::CreateJob(version.clone(), job.position, run))?;
             }

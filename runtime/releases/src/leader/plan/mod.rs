@@ -127,7 +127,7 @@ fn advance(turn: &mut Turn<'_>, next: &Update) -> Flow<()> {
 
     let is_trial = matches!(next.stage, Stage::Trial(_) | Stage::Restoring) && !status.is_overdue();
     let is_timed = is_trial || next.hooks().is_some();
-    if let Some(trial) = turn.memory.stage.trial.as_ref().filter(|_| is_timed) {
+    if is_timed && let Some(trial) = &turn.memory.stage.trial {
         turn.changes.push(Change::Clock(Box::new(next.clone()), trial.clock(turn.at.instant)));
     }
     let has_waited = next.stage == Stage::Trial(PeerWait::Late) || turn.age() >= turn.at.spec.ready_timeout();

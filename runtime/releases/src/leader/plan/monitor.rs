@@ -8,7 +8,7 @@ use sampan_manifests::DataDeletion;
 use super::action::{Effect, Heard, Version};
 use super::change::Change;
 use super::trial::Excused;
-use super::turn::{Flow, MAX_PAUSE, Milestone, Monitored, Stop, TRIAL_PAUSE, Turn};
+use super::turn::{Flow, MAX_PAUSE, Milestone, Monitored, Situation, Stop, TRIAL_PAUSE, Turn};
 use super::{guard, trial};
 use crate::model::calls::guard::Progress;
 use crate::model::health::{Recovery, Sample};
@@ -36,7 +36,7 @@ pub(super) fn monitor(turn: &mut Turn<'_>) -> Flow<()> {
 }
 
 fn look(turn: &mut Turn<'_>) -> Flow<()> {
-    let (status, spec, now) = (turn.at.status, turn.at.spec, turn.at.instant);
+    let Situation { status, spec, instant: now, .. } = turn.at;
     let mut monitored = match turn.memory.monitored.take().filter(|known| known.revision == status.current) {
         Some(monitored) => monitored,
         None => Monitored {
@@ -94,10 +94,13 @@ fn look(turn: &mut Turn<'_>) -> Flow<()> {
 
 /// Goes on with the probation.
 fn supervise(turn: &mut Turn<'_>, monitored: &mut Monitored, sample: &Sample) -> Flow<()> {
-    let (status, spec) = (turn.at.status, turn.at.spec);
+    let Situation { status, spec, .. } = turn.at;
     let limits = ProbationLimits { period: spec.probation(), ready_timeout: spec.ready_timeout() };
     let lap = monitored.stopwatch.lap(sample, limits, turn.at.instant);
-    let Some(current) = status.current.as_ref().filter(|_| status.probation.is_some()) else { return Ok(()) };
+    if status.probation.is_none() {
+        return Ok(());
+    }
+    let Some(current) = &status.current else { return Ok(()) };
     let mut outcome = status.clone();
     outcome.supervise(sample, lap, limits, turn.at.now);
     // A site's probation ends only when its nodes have said that they have not gone back, however late that is.

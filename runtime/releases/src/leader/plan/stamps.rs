@@ -64,9 +64,10 @@ pub(super) fn complete_admission(turn: &Turn<'_>) -> Flow<()> {
 /// Stamps the running version, for nodes that are new or have missed a rollback. Returns whether all that are ready have
 /// the stamp.
 pub(super) fn stamp_running(turn: &Turn<'_>) -> Flow<bool> {
-    let Some(current) = turn.at.status.current.as_ref().filter(|_| turn.at.site.is_some()) else {
+    if turn.at.site.is_none() {
         return Ok(true);
-    };
+    }
+    let Some(current) = &turn.at.status.current else { return Ok(true) };
     let version = &current.bundle.version;
     turn.ensure(Effect::Stamp(version.clone(), stamps::Stage::Installed))?;
     Ok(send(turn, version, stamps::Stage::Installed)?.is_none())

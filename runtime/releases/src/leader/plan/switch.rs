@@ -11,14 +11,14 @@ use super::action::{Found, Query, Version};
 use super::installed::{Trace, find_trace};
 use super::look::{affects_readiness, exempt_name};
 use super::trial::Excused;
-use super::turn::{Flow, MAX_CHECK_AGE, SITE_PAUSE, Turn, pending};
+use super::turn::{Flow, MAX_CHECK_AGE, SITE_PAUSE, Situation, Turn, pending};
 use super::{catch_up, copies, guard, holds, jobs, touched};
 use crate::model::serving::{Baseline, Depth};
 use crate::model::state::{Basis, Report, Switch, Update, elapsed};
 use crate::model::workloads::{images_for, is, text};
 
 pub(super) fn wait(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
-    let (status, now) = (turn.at.status, turn.at.now);
+    let Situation { status, now, .. } = turn.at;
     if status.awaits_wave {
         return pending("the site waits for its wave");
     }
@@ -38,7 +38,9 @@ pub(super) fn wait(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let holders = holds::holders(turn, &next.revision)?;
     let held_for = next.held_since.map(|since| elapsed(since, now)).unwrap_or_default();
     let left = turn.at.spec.hold_timeout().saturating_sub(held_for);
-    if let Some(holders) = holders.as_ref().filter(|_| !left.is_zero()) {
+    if !left.is_zero()
+        && let Some(holders) = &holders
+    {
         turn.wake_within(left);
         return Ok(Report::Held(format!("the update is held by {holders}")));
     }
