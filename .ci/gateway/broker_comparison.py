@@ -20,7 +20,7 @@ MIXED_IN = ["in/mixed=older q1 retained", "in/mixed=newer q0 retained"]
 MIXED_OUT = [line.replace("in/", "out/") for line in MIXED_IN]
 # By case and observation: what our broker does instead, and the words with which the manual says so.
 INTENDED: dict[str, tuple[object, str]] = {
-    "logins: the announced window": (128, "announces a window of 128"),
+    "logins: the announced window": (256, "announces a window of 256"),
     "logins: the announced packet size": (True, "and the largest packet"),
     "routing: overlapping subscriptions, version 5": (["both/a=1 q1 subscription:1 subscription:2"], "get a message once"),
     "retained: for a shared subscription": ([], "get no retained messages"),

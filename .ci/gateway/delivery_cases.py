@@ -29,14 +29,17 @@ import { publish } from "sampan";
 export const messages = { "in/#": (message) => publish(message.topic.replace("in/", "out/"), message.payload) };
 """
 # A message never returns to the bridge that brought it, so there are two. The listener only has to avoid those of other pods.
+# The client IDs are fixed, because they seed the cuts of the link.
 BRIDGES = """
 listener {port} 127.0.0.2
 connection source
+remote_clientid source
 address 127.0.0.1:{port}
 bridge_protocol_version {version}
 restart_timeout 1 4
 topic # in 1 relay/ in/
 connection sink
+remote_clientid sink
 address 127.0.0.1:{port}
 bridge_protocol_version {version}
 restart_timeout 1 4

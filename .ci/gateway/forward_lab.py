@@ -34,7 +34,7 @@ def reading(name: str, timestamp: int, **fields: Any) -> str:
     return json.dumps({"fields": fields, "name": name, "tags": {"name": "meter"}, "timestamp": timestamp})
 
 
-def start_influxdb(cluster: Cluster, host: str, port: int) -> None:
+def start_influxdb(cluster: Cluster, host: str, port: int, name: str = "influxdb") -> None:
     """Starts InfluxDB, also again after a stop."""
     data = cluster.work / "influxdb"
     config = cluster.work / "influxdb.conf"
@@ -53,8 +53,16 @@ def start_influxdb(cluster: Cluster, host: str, port: int) -> None:
         bind-address = "{host}:{port}"
         log-enabled = false
     """)
-    cluster.spawn("influxdb", "influxd", "-config", config)
+    cluster.spawn(name, "influxd", "-config", config)
     cluster.wait("InfluxDB", lambda: get(f"http://127.0.0.1:{port}/query?q=show+databases"))
+
+
+def start_prometheus(cluster: Cluster, port: int, name: str = "prometheus") -> None:
+    """Starts a Prometheus that takes remote writes, also again after a stop."""
+    (cluster.work / "prometheus.yml").touch()
+    files = [f"--config.file={cluster.work}/prometheus.yml", f"--storage.tsdb.path={cluster.work}/prometheus"]
+    cluster.spawn(name, "prometheus", *files, f"--web.listen-address=127.0.0.1:{port}", "--web.enable-remote-write-receiver")
+    cluster.wait("Prometheus", lambda: get(f"http://127.0.0.1:{port}/-/ready"))
 
 
 def relay(one: socket.socket, other: socket.socket) -> None:

@@ -9,8 +9,8 @@ import sys
 import time
 import urllib.error
 
-from forward_lab import TOPIC, Lab, Receiver, get, reading, start_influxdb
-from harness import ADD_INTERFACE, isolate, run
+from forward_lab import TOPIC, Lab, Receiver, get, reading, start_influxdb, start_prometheus
+from harness import ADD_INTERFACE, free_port, isolate, run
 from steps import run_steps
 
 # An hour ago, at the start of a minute. VictoriaMetrics drops what is older than a month.
@@ -117,6 +117,42 @@ def nothing_is_acknowledged_before_it_has_arrived(lab: Lab) -> None:
     receiver.status = 204
     lab.expect("all readings once", lambda: [metric["fields"]["n"] for metric in receiver.metrics()], list(range(400)))
     lab.expect_no_problem()
+
+
+def readings_that_prometheus_has_are_not_set_aside_but_a_late_one_is(lab: Lab) -> None:
+    port = free_port()
+    start_prometheus(lab, port)
+    url = f"http://127.0.0.1:{port}/api/v1"
+    config = f'{OFTEN}[[outputs.http]]\nurl = "{url}/write"\ndata_format = "prometheusremotewrite"\n'
+
+    def samples() -> list[int]:
+        series = json.loads(get(f"{url}/query?query=repeated_n[2h]"))["data"]["result"]
+        return [int(value) for one in series for _, value in one["values"]]
+
+    lab.deploy("repeats", config)
+    lab.publish(counted("repeated", range(3)))
+    lab.expect("the first readings", samples, list(range(3)))
+    # A poller repeats its messages after a cut link.
+    lab.publish(counted("repeated", range(5)))
+    lab.expect("the readings after the repeated ones", samples, list(range(5)))
+
+    lab.remove()
+    lab.publish([reading("repeated", PAST - 1, n=-1)])
+    # The window keeps the next messages unacknowledged, so that the broker repeats them after the kill.
+    lab.deploy("repeats", f'{config}[[aggregators.basicstats]]\nperiod = "8760h"\n')
+    lab.expect_problem("MessagesRejected", "out of order")
+    rejected = lab.path("data/rejected.jsonl")
+
+    lab.publish(counted("repeated", range(5, 8)))
+    lab.expect("the readings before the kill", samples, list(range(8)))
+    lab.kill_node()
+    lab.publish(counted("repeated", range(8, 10)))
+    lab.expect("the readings after the kill", samples, list(range(10)))
+    assert "skips repeated readings" in lab.log()
+    assert {json.loads(line)["reading"].split()[1] for line in rejected.read_text().splitlines()} == {"n=-1"}
+    rejected.unlink()
+    lab.expect_no_problem()
+    lab.stop("prometheus")
 
 
 def a_full_volume_leaves_readings_with_the_broker(lab: Lab) -> None:
@@ -281,6 +317,7 @@ STEPS = [
     refused_readings_are_set_aside_and_can_be_tried_again,
     a_database_that_is_down_holds_up_no_other_and_loses_nothing_in_a_kill,
     nothing_is_acknowledged_before_it_has_arrived,
+    readings_that_prometheus_has_are_not_set_aside_but_a_late_one_is,
     a_full_volume_leaves_readings_with_the_broker,
     a_damaged_client_id_is_reported,
     faulty_responses_end_only_their_connection,

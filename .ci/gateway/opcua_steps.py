@@ -217,11 +217,12 @@ def refusals_and_mute_servers_are_problems_and_delay_no_other(lab: Lab) -> None:
     remove_inputs(lab, "plain")
 
 
-def lost_connections_leave_no_sessions_behind(lab: Lab) -> None:
+def listeners_resume_their_sessions_and_a_poller_leaves_none_behind(lab: Lab) -> None:
     sessions = lab.plc.sessions()
     call(lab.plc.cut())
-    until("new sessions", lambda: all(len(lab.plc.logins_of(name)) == 2 for name in [*LISTENERS, "values", "changes"]))
+    until("a new session", lambda: len(lab.plc.logins_of("values")) == 2)
     count_on(lab, LISTENERS)
+    assert all(len(lab.plc.logins_of(name)) == 1 for name in LISTENERS), [login[0] for login in lab.plc.logins]
     assert lab.plc.sessions() == sessions == len(LISTENERS) + 2, (lab.plc.sessions(), sessions)
 
 
@@ -273,6 +274,7 @@ def lost_notifications_are_named_and_the_values_fetched_anew(lab: Lab) -> None:
     since = len(lab.messages)
     call(lab.plc.lose_message())
     lab.expect_error("watched", "has lost notifications", since)
+    lab.expect_problem("watched: notifications were lost on their way")
     lab.expect("watched/readings", since=since)
 
 
@@ -370,7 +372,7 @@ STEPS = [
     commands_are_converted_checked_and_written_once,
     a_malformed_or_oversized_response_ends_only_its_connection,
     refusals_and_mute_servers_are_problems_and_delay_no_other,
-    lost_connections_leave_no_sessions_behind,
+    listeners_resume_their_sessions_and_a_poller_leaves_none_behind,
     a_restarted_server_is_read_again_though_its_namespaces_have_moved,
     a_bad_map_leaves_the_old_one_running_also_after_a_restart,
 ]

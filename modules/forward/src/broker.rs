@@ -27,6 +27,8 @@ const FAREWELL: Duration = Duration::from_secs(1);
 pub struct Broker {
     client: Client,
     names: SettingNames<'static>,
+    /// The topic filters of the inputs.
+    filters: Vec<String>,
     /// The problem of a damaged client ID, with which the former session is lost.
     client_id_loss: Option<Problem>,
     unacknowledged: VecDeque<(u64, Delivery)>,
@@ -43,7 +45,8 @@ pub struct Broker {
 }
 
 pub enum Arrival {
-    Connected,
+    /// With whether the broker has kept the session.
+    Connected(bool),
     Message(Message, Delivery),
     /// The report of a message that was too large to be received.
     Oversized(String),
@@ -53,6 +56,7 @@ impl Broker {
     pub fn open(
         config: &config::Broker,
         inputs: &[Input],
+        responses: &[String],
         data: &Path,
         longest_patience: Duration,
     ) -> Result<Self, String> {
@@ -66,7 +70,7 @@ impl Broker {
         options.keep_alive = config.keep_alive.unwrap_or(options.keep_alive);
         options.timeout = config.timeout.unwrap_or(options.timeout);
         options.max_packet_bytes = MAX_PACKET_BYTES;
-        // Nothing is published, so the outbox may be anywhere if the volume is full.
+        // Only requests are published, which may be lost. So the outbox may be anywhere if the volume is full.
         let elsewhere = Options { outbox: "/tmp/outbox".into(), ..options.clone() };
         let client = Client::open(options).or_else(|_| Client::open(elsewhere));
         let mut client =
@@ -74,7 +78,8 @@ impl Broker {
         client.negotiate_version();
         client.set_acknowledge(Acknowledge::Manually);
         client.set_receive_maximum(config.max_undelivered);
-        subscribe(&mut client, inputs, data)?;
+        client.set_write_delay(FAREWELL);
+        subscribe(&mut client, inputs, responses, data)?;
         let mut names = SettingNames::variables("SAMPAN_FORWARD_QUEUE_BYTES");
         if config.is_in_file {
             names.broker = "servers of inputs.mqtt_consumer";
@@ -84,6 +89,7 @@ impl Broker {
         Ok(Self {
             client,
             names,
+            filters: inputs.iter().flat_map(|input| input.topics.clone()).collect(),
             client_id_loss: client_id.loss,
             unacknowledged: VecDeque::new(),
             recent: VecDeque::new(),
@@ -111,7 +117,7 @@ impl Broker {
                 log::info!("connected to the broker");
                 self.error = None;
                 self.pace = Some(Pace::new(self.maximum, self.longest_patience, clock()));
-                return Some(Arrival::Connected);
+                return Some(Arrival::Connected(self.client.is_resumed()));
             }
             Event::Disconnected(error) => {
                 self.forget_connection();
@@ -165,6 +171,23 @@ impl Broker {
         self.forget_connection();
     }
 
+    pub fn is_connected(&self) -> bool {
+        self.pace.is_some()
+    }
+
+    /// Whether it is connected and takes messages, so that the responses to a request would arrive.
+    pub fn is_listening(&self) -> bool {
+        self.is_connected() && !self.has_declined
+    }
+
+    pub fn request(&mut self, requests: &[Message]) {
+        if !requests.is_empty()
+            && let Err(error) = self.client.publish_all(requests)
+        {
+            log::warn!("failed to ask for the values that have not changed: {error}");
+        }
+    }
+
     pub fn unacknowledged(&self) -> usize {
         self.unacknowledged.len()
     }
@@ -194,8 +217,12 @@ impl Broker {
     }
 
     /// `now` is the time since [`Broker::open`].
-    pub fn problems(&self, now: Duration) -> Vec<Problem> {
+    pub fn problems(&self, needs_responses: bool, now: Duration) -> Vec<Problem> {
         let mut problems = self.client.problems(self.names);
+        // Access rules need not allow the responses of a poller that the site does not have.
+        if !needs_responses && !self.filters.iter().any(|filter| self.client.is_filter_refused(filter)) {
+            problems.retain(|problem| problem.reason != "SubscriptionRefused");
+        }
         if now < SHOWN {
             problems.extend(self.client_id_loss.clone());
         }
@@ -211,12 +238,18 @@ impl Broker {
 }
 
 /// Subscribes to the inputs' topics, and ends the session's subscriptions of earlier configurations.
-fn subscribe(client: &mut Client, inputs: &[Input], data: &Path) -> Result<(), String> {
+fn subscribe(client: &mut Client, inputs: &[Input], responses: &[String], data: &Path) -> Result<(), String> {
     let mut filters: Vec<&str> = Vec::new();
     for filter in inputs.iter().flat_map(|input| &input.topics) {
         let wanting = inputs.iter().filter(|input| input.topics.contains(filter));
         let qos = wanting.map(|input| input.qos).max().unwrap_or(Qos::AtLeastOnce);
         client.subscribe(filter, qos).map_err(|error| format!("failed to subscribe to {filter}: {error}"))?;
+        filters.push(filter);
+    }
+    for filter in responses {
+        client
+            .subscribe(filter, Qos::AtMostOnce)
+            .map_err(|error| format!("failed to subscribe to {filter}: {error}"))?;
         filters.push(filter);
     }
     let path = data.join("topics");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use sampan_guest::mqtt::Qos;
+use sampan_guest::mqtt::{Message, Qos};
 use sampan_guest::net::Pollable;
 use sampan_guest::problems::{Cause, Problem, Reporter};
 use sampan_guest::{readiness, shutdown};
@@ -11,8 +11,11 @@ use sampan_telegraf::{CHECK_INTERVAL, Now, Source, settings};
 use crate::IMAGE;
 use crate::broker::{Arrival, Broker};
 use crate::config::{self, Config};
+use crate::lag::Lag;
 use crate::pipeline::{Origin, Pipeline, Pressure, Storage};
+use crate::recovery::Recovery;
 use crate::rejected::SHOWN;
+use crate::steady::Steady;
 
 const QUEUE_BYTES: u64 = 64 << 20;
 const REJECTED_BYTES: u64 = 4 << 20;
@@ -26,6 +29,9 @@ const DRAIN: Duration = Duration::from_secs(5);
 struct Forwarder {
     broker: Broker,
     pipeline: Pipeline,
+    steady: Steady,
+    lag: Lag,
+    recovery: Recovery,
     started: Instant,
     /// The last loss of a message, as a problem's message, and its time.
     loss: Option<(&'static str, Duration)>,
@@ -39,7 +45,8 @@ pub fn run() -> Result<(), String> {
         queue_bytes: settings::size(&IMAGE.variable("QUEUE_BYTES"))?.unwrap_or(QUEUE_BYTES),
         rejected_bytes: settings::size(&IMAGE.variable("REJECTED_BYTES"))?.unwrap_or(REJECTED_BYTES),
     };
-    let mut source = Source::from_environment(IMAGE, Some(&storage.data), config::parse)?;
+    let source = Source::from_environment(IMAGE, Some(&storage.data), config::parse)?;
+    let mut source = source.tolerating(|config| config.skipped.clone());
     let mut reporter = Reporter::default();
     let mut next = source.first().inspect_err(|error| log::error!("{error}")).ok();
     loop {
@@ -68,10 +75,20 @@ impl Forwarder {
         }
         let intervals = config.outputs.iter().map(|output| output.batching.interval);
         let patience = intervals.fold(LONGEST_PATIENCE, Duration::max);
-        let broker = Broker::open(&config.broker, &config.inputs, &storage.data, patience)?;
+        let steady = Steady::new(&config);
+        let broker = Broker::open(&config.broker, &config.inputs, &steady.filters, &storage.data, patience)?;
         log::info!("loaded the config");
         let pipeline = Pipeline::open(config, storage, Duration::ZERO);
-        Ok(Self { broker, pipeline, started: Instant::now(), loss: None })
+        let recovery = Recovery::open(&storage.data);
+        Ok(Self {
+            broker,
+            pipeline,
+            steady,
+            lag: Lag::default(),
+            recovery,
+            started: Instant::now(),
+            loss: None,
+        })
     }
 
     /// Runs until the container must stop, or until there is a new configuration, which it returns.
@@ -100,6 +117,19 @@ impl Forwarder {
     fn tick(&mut self, now: Now) {
         self.pipeline.close_silent_windows(self.broker.free_since(), now);
         self.pipeline.look_for_retry();
+        for output in &mut self.pipeline.sinks.outputs {
+            self.steady.needs_readings |= std::mem::take(&mut output.may_lack_values);
+        }
+        if self.broker.is_listening() {
+            self.broker.request(&self.steady.requests(now));
+        }
+        if self.broker.is_connected() && !self.pipeline.sinks.is_blocked() {
+            self.lag.observe(self.pipeline.last_time(), self.broker.free_since(), now);
+        } else {
+            // An outage is another problem.
+            self.lag = Lag::default();
+        }
+        self.recovery.observe(self.broker.free_since(), now.running);
         for exporter in &mut self.pipeline.sinks.exporters {
             exporter.maintain(now.running);
         }
@@ -146,7 +176,10 @@ impl Forwarder {
     fn take(&mut self, arrival: Arrival) {
         let now = Now::since(self.started);
         let (message, delivery) = match arrival {
-            Arrival::Connected => return self.pipeline.connected(),
+            Arrival::Connected(is_resumed) => {
+                self.steady.needs_readings |= !is_resumed;
+                return self.pipeline.connected();
+            }
             Arrival::Message(message, delivery) => (message, delivery),
             Arrival::Oversized(report) => {
                 log::error!("gave up {report}");
@@ -158,6 +191,11 @@ impl Forwarder {
             }
         };
         let is_held = message.qos != Qos::AtMostOnce;
+        // Responses have QoS 0. Another program's message in such a topic needs its acknowledgement.
+        if !is_held && let Some(topic) = self.steady.readings_topic(&message.topic) {
+            return self.pipeline.take_current(&Message { topic, ..message }, now);
+        }
+        self.steady.observe(&message.topic);
         let is_full = self.pipeline.sinks.is_full();
         if is_held && (is_full || self.broker.has_declined()) {
             return self.broker.decline();
@@ -174,6 +212,9 @@ impl Forwarder {
         if !is_held {
             self.pipeline.mark_unheld();
         }
+        if delivery.is_duplicate() || (is_held && self.recovery.is_active) {
+            self.pipeline.sinks.mark_duplicate(sequence);
+        }
         if self.broker.admit(&message, delivery, sequence, now.running) {
             let origin = Origin {
                 packet_id: delivery.packet_id(),
@@ -185,8 +226,9 @@ impl Forwarder {
     }
 
     fn problems(&mut self, now: Duration) -> Vec<Problem> {
-        let mut problems = self.broker.problems(now);
+        let mut problems = self.broker.problems(self.steady.has_poller, now);
         self.pipeline.add_problems(now, &mut problems);
+        problems.extend(self.lag.problem(now));
         if let Some((message, _)) = self.loss.filter(|(_, time)| now < *time + SHOWN) {
             problems.push(Problem::new("MessagesDropped", Cause::Other, message));
         }
@@ -213,6 +255,7 @@ impl Forwarder {
         self.pipeline.secure(Pressure::Closing, now);
         self.broker.acknowledge_before(self.pipeline.first_unsafe(), now);
         self.broker.close();
+        self.recovery.close();
     }
 }
 

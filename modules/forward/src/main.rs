@@ -3,16 +3,21 @@
 mod binary;
 mod broker;
 mod config;
+mod convert;
 mod exporter;
 mod format;
 mod forwarder;
 mod http;
+mod lag;
 mod output;
 mod pace;
 mod pipeline;
+mod processors;
 mod reading;
+mod recovery;
 mod rejected;
-mod socket;
+mod steady;
+mod timestamp;
 mod windows;
 
 use std::process::ExitCode;
@@ -39,7 +44,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints the configuration's warnings, topics, aggregators and outputs.
+/// Prints the configuration's warnings, topics, processors, aggregators and outputs.
 fn check() -> Result<(), String> {
     let mut source = Source::from_environment(IMAGE, None, |files, variables, budget| {
         // A file can be checked without the broker that a pod's variable will name.
@@ -53,6 +58,9 @@ fn check() -> Result<(), String> {
     }
     for input in &config.inputs {
         println!("topics: {}", input.topics.join(", "));
+    }
+    for processor in &config.processors.list {
+        println!("processor: {}", processor.name);
     }
     for aggregator in &config.aggregators {
         let names: Vec<_> = aggregator.statistics.iter().map(|statistic| statistic.name()).collect();

@@ -84,6 +84,19 @@ impl Reading {
         Some(Self { series: filter.modify(&self.series), fields, time: self.time })
     }
 
+    /// Adds a field, or replaces the value of the one with this name.
+    pub fn set_field(&mut self, name: String, value: Value) {
+        match self.fields.iter_mut().find(|(own, _)| *own == name) {
+            Some((_, own)) => *own = value,
+            None => self.fields.push((name, value)),
+        }
+    }
+
+    pub fn remove_field(&mut self, name: &str) -> Option<Value> {
+        let index = self.fields.iter().position(|(own, _)| own == name)?;
+        Some(self.fields.remove(index).1)
+    }
+
     pub fn encode(&self) -> Box<[u8]> {
         let mut writer = Writer(encode_series(&self.series));
         writer.signed(self.time);

@@ -16,10 +16,12 @@ use crate::reading::Reading;
 pub const SHOWN: Duration = Duration::from_hours(1);
 /// The least time between two lines of the log.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
+/// The least time between two counts in the problem.
+const COUNT_PAUSE: Duration = Duration::from_secs(10);
 /// Only the beginning of a larger message is kept.
 const MAX_PAYLOAD_BYTES: usize = 64 << 10;
 const MAX_LINE_BYTES: u64 = 1 << 20;
-/// A file that gives its room to a refused reading, when the queues that wait behind that have filled the volume.
+/// A file that gives its room to rejected readings when the volume is full.
 const RESERVE: &str = "rejected.reserve";
 const RESERVE_BYTES: usize = 64 << 10;
 
@@ -40,9 +42,17 @@ pub struct Rejected {
     unsynced: Option<File>,
     /// The first reason, and the time of the last rejection.
     rejection: Option<(String, Duration)>,
-    /// Why the file has not taken a line, and when that was last so.
-    loss: Option<(String, Duration)>,
+    loss: Option<Loss>,
     logged_at: Option<Duration>,
+}
+
+/// What the file has not taken since the start.
+struct Loss {
+    error: String,
+    last_at: Duration,
+    count: u64,
+    /// The count in the problem, and when it was taken. Each change of a problem is a write to the API.
+    shown: (u64, Duration),
 }
 
 /// A file that the user has asked to be tried again.
@@ -68,18 +78,22 @@ impl Rejected {
         Self { path, capacity, unsynced: None, rejection, loss: None, logged_at: None }
     }
 
-    /// As [`Rejected::try_add`], but if the file has no room, the subject is lost.
+    /// Appends a line, which is safe after [`Rejected::sync`]. If the file has no room, the subject is lost, and counted.
     pub fn add(&mut self, subject: &Subject, reason: &str, now: Duration) {
         if let Err(error) = self.try_add(subject, reason, now) {
+            let (count, shown) =
+                self.loss.as_ref().map_or((1, (1, now)), |loss| (loss.count + 1, loss.shown));
             if self.may_log(now) {
-                log::error!("dropped {}; it cannot be set aside: {error}", report(subject, reason));
+                log::error!(
+                    "dropped {}; it cannot be set aside: {error}; {count} so far",
+                    report(subject, reason)
+                );
             }
-            self.loss = Some((error.to_string(), now));
+            self.loss = Some(Loss { error: error.to_string(), last_at: now, count, shown });
         }
     }
 
-    /// Appends a line, which is safe after [`Rejected::sync`].
-    pub fn try_add(&mut self, subject: &Subject, reason: &str, now: Duration) -> io::Result<()> {
+    fn try_add(&mut self, subject: &Subject, reason: &str, now: Duration) -> io::Result<()> {
         let line = encode(subject, reason);
         match self.append(&line) {
             Err(error)
@@ -149,9 +163,13 @@ impl Rejected {
             );
             problems.push(Problem::new("MessagesRejected", Cause::Other, message));
         }
-        if let Some((error, _)) = self.loss.as_ref().filter(|(_, time)| now < *time + SHOWN) {
+        if let Some(loss) = self.loss.as_mut().filter(|loss| now < loss.last_at + SHOWN) {
+            if now >= loss.shown.1 + COUNT_PAUSE {
+                loss.shown = (loss.count, now);
+            }
+            let Loss { error, shown: (count, _), .. } = loss;
             let message = format!(
-                "rejected readings were dropped, because {path} has not taken them: {error}; \
+                "{count} rejected readings were dropped, because {path} has not taken them: {error}; \
                  remove the file, and raise SAMPAN_FORWARD_REJECTED_BYTES or the size of the claim if that is full"
             );
             problems.push(Problem::new("MessagesDropped", Cause::Other, message));

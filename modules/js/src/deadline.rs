@@ -1,6 +1,7 @@
 //! The time limits of scripts. They leave out the time for which the container has waited for the CPU, because of its limit
 //! or of other containers: a script that is throttled has made no mistake.
 
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 // The node contains this module, so the interface has no versions. The time is in nanoseconds.
@@ -39,6 +40,12 @@ impl Deadline {
     pub fn extended(self, time: Duration) -> Self {
         Self { earliest: self.earliest + time, ..self }
     }
+}
+
+/// The time on a clock that stands still while the container waits. It begins at the first call.
+pub fn running_time() -> Duration {
+    static START: LazyLock<Deadline> = LazyLock::new(|| Deadline::after(Duration::ZERO));
+    START.instant().elapsed()
 }
 
 /// Native tests run without a node.

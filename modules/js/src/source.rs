@@ -1,19 +1,14 @@
-//! The files of one version of a script: reading them, noticing a change, and showing the line of an error.
+//! The files of one version of a script: reading them, and showing the line of an error.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::File;
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
-use std::{fs, io};
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use sampan_files::{MAX_BYTES, Stamp};
 
 use crate::packed::items;
 
-/// As much as a ConfigMap holds.
-const MAX_BYTES: u64 = 1 << 20;
-/// The link to the directory with the current version of a mounted ConfigMap; the node replaces it atomically.
-const VERSION_LINK: &str = "..data";
 const MAX_FRAMES: usize = 10;
 const MAX_LINE_BYTES: usize = 160;
 const MAX_SUMMARY_BYTES: usize = 400;
@@ -23,55 +18,31 @@ const MAX_SUMMARY_BYTES: usize = 400;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Source(Vec<u8>);
 
-/// What changes when the files of a directory change.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Stamp {
-    Version(PathBuf),
-    /// The name, size and time of each file of a directory that is not a ConfigMap.
-    Files(Vec<(String, u64, Option<SystemTime>)>),
-}
-
-impl Stamp {
-    pub fn read(directory: &Path) -> Self {
-        match fs::read_link(directory.join(VERSION_LINK)) {
-            Ok(version) => Self::Version(version),
-            Err(_) => Self::Files(list(directory).unwrap_or_default()),
-        }
-    }
-}
-
-fn list(directory: &Path) -> io::Result<Vec<(String, u64, Option<SystemTime>)>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let name = entry.file_name().into_string().ok().filter(|name| !name.starts_with(".."));
-        if let Some((name, file)) = name.zip(fs::metadata(entry.path()).ok().filter(fs::Metadata::is_file)) {
-            files.push((name, file.len(), file.modified().ok()));
-        }
-    }
-    Ok(files)
+/// The stamp of a script's directory. The names that begin with two dots are the node's.
+pub fn stamp(directory: &Path) -> io::Result<Stamp> {
+    Stamp::read(directory, |name| !name.starts_with(".."))
 }
 
 impl Source {
-    /// Reads the files of a directory. They are of one version if its [`Stamp`] is the same before and after.
+    /// Reads the files of a directory. They are of one version if its [`stamp`] is the same before and after.
     pub fn read(directory: &Path, main: &str) -> io::Result<Self> {
-        let files = list(directory)?;
-        let total = files.iter().map(|(_, bytes, _)| bytes).sum::<u64>();
+        let stamp = stamp(directory)?;
+        let total = stamp.bytes();
         if total > MAX_BYTES {
             return Err(io::Error::other("the files have more than 1 MiB together"));
         }
-        let sizes: BTreeMap<_, _> = files.into_iter().map(|(name, bytes, _)| (name, bytes)).collect();
         // With the exact size, the buffer does not double at its last item.
-        let framing = sizes.keys().map(|name| name.len() + 8).sum::<usize>() + main.len() + 12;
+        let framing = stamp.files.iter().map(|file| file.name.len() + 8).sum::<usize>() + main.len() + 12;
         let mut source = Self(Vec::with_capacity(total as usize + framing));
         source.push(main.as_bytes());
-        for (name, bytes) in sizes {
-            source.push(name.as_bytes());
+        for file in stamp.files {
+            let Some(bytes) = file.size else { continue };
+            source.push(file.name.as_bytes());
             // Reading in place spares a copy of the file. If its size has changed meanwhile, so has the stamp.
             source.0.extend((bytes as u32).to_le_bytes());
             let start = source.0.len();
             source.0.resize(start + bytes as usize, 0);
-            File::open(directory.join(&name))?.read_exact(source.0.get_mut(start..).unwrap_or_default())?;
+            File::open(&file.path)?.read_exact(source.0.get_mut(start..).unwrap_or_default())?;
         }
         source.push(&crc32fast::hash(&source.0).to_le_bytes());
         Ok(source)
@@ -119,14 +90,7 @@ impl Source {
                 names.join(", ")
             ));
         };
-        let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-            char::decode_utf16(bytes.as_chunks().0.iter().map(|pair| unit(*pair))).map(Result::ok).collect()
-        };
-        let text: Option<String> = match bytes {
-            [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-            [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-            [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest).ok().map(str::to_owned),
-        };
+        let text: Option<String> = sampan_files::pieces(bytes).collect();
         text.filter(|text| !text.contains('\0'))
             .ok_or_else(|| format!("the file {name} is not text in UTF-8"))
     }
@@ -184,7 +148,7 @@ impl Source {
     pub fn of(files: &[(&str, impl AsRef<[u8]>)]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         for (name, content) in files {
-            fs::write(directory.path().join(name), content).unwrap();
+            std::fs::write(directory.path().join(name), content).unwrap();
         }
         Self::read(directory.path(), "main.js").unwrap()
     }

@@ -2,22 +2,20 @@
 //! change.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::SystemTime;
 
-/// The largest file. It is the limit of a ConfigMap too.
-const MAX_BYTES: u64 = 1 << 20;
+use sampan_files::Stamp;
 
 /// The contents of files, by the part of the settings that has read them and by their paths. Two parts may have different
 /// versions of one file, if the newer one is valid for only one of them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Contents(BTreeMap<String, Rc<[u8]>>);
 
-/// Files, with their lengths and times just before they were read.
+/// Files, with their stamps from just before they were read.
 #[derive(Default)]
-pub struct Watch(BTreeMap<PathBuf, Option<(u64, SystemTime)>>);
+pub struct Watch(BTreeMap<PathBuf, Option<Stamp>>);
 
 /// Reads the files of one part of the settings, and records what it has read.
 #[derive(Default)]
@@ -40,32 +38,20 @@ impl Files {
 
     /// The content of a file; the error names the file.
     pub fn bytes(&mut self, path: &Path) -> Result<Rc<[u8]>, String> {
-        self.read(path, || {
-            let mut bytes = Vec::new();
-            std::fs::File::open(path)?.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
-            if bytes.len() as u64 > MAX_BYTES {
-                return Err(io::Error::other("the file is larger than 1 MiB"));
-            }
-            Ok(bytes)
-        })
+        self.read(path, || sampan_files::read(path))
     }
 
-    /// The text of a file in UTF-8 or UTF-16.
+    /// The text of a file, as [`crate::text::decode`] returns it.
     pub fn text(&mut self, path: &Path) -> Result<String, String> {
-        let why = "the file is neither UTF-8 nor UTF-16 with a byte order mark";
-        crate::text::decode(&self.bytes(path)?)
-            .ok_or_else(|| format!("failed to read {}: {why}", path.display()))
+        Ok(crate::text::decode(&self.bytes(path)?))
     }
 
     /// The files of a directory that end in `.conf`, in the order of their names.
     pub fn configurations_in(&mut self, directory: &Path) -> Result<Vec<PathBuf>, String> {
         let listing = self.read(directory, || {
-            let mut names = Vec::new();
-            for entry in directory.read_dir()? {
-                names.push(entry?.file_name().to_string_lossy().into_owned());
-            }
-            names.retain(|name| name.ends_with(".conf"));
-            names.sort();
+            // A file has a stamp too, but is a mistake here.
+            directory.read_dir()?;
+            let names: Vec<_> = stamp(directory)?.files.into_iter().map(|file| file.name).collect();
             Ok(names.join("\n").into_bytes())
         })?;
         Ok(String::from_utf8_lossy(&listing).lines().map(|name| directory.join(name)).collect())
@@ -96,7 +82,7 @@ impl Files {
         let found = match &self.copy {
             Some(copy) => copy.0.get(&key).cloned().ok_or_else(|| io::ErrorKind::NotFound.into()),
             None => {
-                self.watch.0.entry(path.to_owned()).or_insert_with(|| stamp(path));
+                self.watch.0.entry(path.to_owned()).or_insert_with(|| stamp(path).ok());
                 from_disk().map(Rc::from)
             }
         };
@@ -153,11 +139,10 @@ impl Watch {
     }
 
     pub fn has_changed(&self) -> bool {
-        self.0.iter().any(|(path, former)| stamp(path) != *former)
+        self.0.iter().any(|(path, former)| stamp(path).ok() != *former)
     }
 }
 
-fn stamp(path: &Path) -> Option<(u64, SystemTime)> {
-    let metadata = path.metadata().ok()?;
-    Some((metadata.len(), metadata.modified().ok()?))
+fn stamp(path: &Path) -> io::Result<Stamp> {
+    Stamp::read(path, |name| name.ends_with(".conf"))
 }

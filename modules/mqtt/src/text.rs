@@ -1,17 +1,27 @@
 //! Decodes the text files that people edit: the configuration, passwords and ACLs.
 
-/// The text of a file in UTF-8 or UTF-16.
-pub fn decode(bytes: &[u8]) -> Option<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
-    };
-    let text: String = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    }?;
-    (!text.contains('\0')).then_some(text)
+/// Stands for bytes that are no text. No setting can have this character, while U+FFFD may be meant.
+pub const INVALID: char = '\0';
+
+/// The text of a file in UTF-8 or UTF-16, with [`INVALID`] for invalid bytes. Only comments may have those, so a parser
+/// must [`check`] all else.
+pub fn decode(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for piece in sampan_files::pieces(bytes) {
+        match piece {
+            Some(valid) => text += &valid,
+            None => text.push(INVALID),
+        }
+    }
+    text
+}
+
+/// Refuses a part of a line that had invalid bytes. The error does not quote it, since it may be a password.
+pub fn check(part: &str) -> Result<(), String> {
+    if part.contains(INVALID) {
+        return Err("the line has an invalid byte outside of a comment: save the file as UTF-8".to_owned());
+    }
+    Ok(())
 }
 
 /// The lines that are neither empty nor comments, trimmed, with their numbers.
@@ -50,8 +60,15 @@ mod tests {
         let text = "\u{feff}# note\r\nlistener 1883 \r\n";
         let wide = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.as_bytes().to_vec(), wide] {
-            assert_eq!(lines(&decode(&bytes).unwrap()).collect::<Vec<_>>(), [(2, "listener 1883")]);
+            assert_eq!(lines(&decode(&bytes)).collect::<Vec<_>>(), [(2, "listener 1883")]);
         }
-        assert_eq!(decode(b"a\0b\0"), None);
+    }
+
+    #[test]
+    fn invalid_bytes_are_refused_but_a_replacement_character_is_not() {
+        for bytes in [&b"a\0b\0"[..], b"Z\xe4hler", b"\xff\xfe\0\xd8", b"\xff\xfe1\x002"] {
+            assert!(check(&decode(bytes)).is_err(), "{bytes:?}");
+        }
+        assert_eq!(check(&decode("\u{fffd}".as_bytes())), Ok(()));
     }
 }

@@ -11,11 +11,12 @@ use sampan_guest::problems::Reporter;
 use sampan_guest::{readiness, shutdown};
 use sampan_telegraf::command::{Command, Seen, Status, Target};
 use sampan_telegraf::health::{Cures, Health, State};
+use sampan_telegraf::requests::CURRENT;
 use sampan_telegraf::settings::Settings;
 use sampan_telegraf::{Broker, CHECK_INTERVAL, Now, Source, topic_level};
 
 use crate::input::{Outlet, Task, Write};
-use crate::map::{Input, Map, NamedFiles, Purpose};
+use crate::map::{Acquisition, Input, Map, NamedFiles, Purpose};
 use crate::pki::Store;
 use crate::ua::Login;
 use crate::{IMAGE, command};
@@ -114,6 +115,7 @@ impl Gateway {
         let mut problems = Vec::new();
         let mut explained = Vec::new();
         for task in &self.tasks {
+            problems.extend(task.loss());
             if let Some(problem) = task.problem(self.started.elapsed()) {
                 problems.push(problem);
                 explained.push(task.input.topic.as_str());
@@ -127,7 +129,7 @@ impl Gateway {
     }
 
     /// Takes up a map. An input that is unchanged keeps its session.
-    fn replace_map(&mut self, Map { mut inputs, warnings }: Map) {
+    fn replace_map(&mut self, Map { mut inputs, warnings, .. }: Map) {
         warnings.iter().for_each(|warning| log::warn!("{warning}"));
         let nodes: usize = inputs.iter().map(|input| input.nodes.len()).sum();
         log::info!("loaded a map with {} inputs and {nodes} nodes", inputs.len());
@@ -146,6 +148,8 @@ impl Gateway {
             }
         }
 
+        self.broker
+            .expect_requests(inputs.iter().any(|input| matches!(input.acquisition, Acquisition::Listen(_))));
         self.broker.subscribe(writable.iter().map(String::as_str));
         self.broker.set_devices(&topics, BTreeSet::new());
         self.states.retain(|topic, _| topics.contains(topic));
@@ -180,7 +184,9 @@ impl Gateway {
         self.leaving.retain(|(task, _)| !task.has_ended());
         self.start_waiting();
         let mut changed = BTreeSet::new();
+        let requests = self.broker.take_requests();
         for task in &mut self.tasks {
+            task.mailbox.borrow_mut().requests.add(requests);
             task.advance();
             collect(task, &mut self.broker);
             if std::mem::take(&mut task.mailbox.borrow_mut().has_new_health) {
@@ -200,7 +206,9 @@ impl Gateway {
         };
         for input in self.waiting.extract_if(.., is_free) {
             let topic = self.broker.topic(&input.topic, "readings");
-            let outlet = Outlet { started: self.started, topic, timestamp_unit: self.timestamp_unit };
+            let current_topic = self.broker.topic(&input.topic, CURRENT);
+            let outlet =
+                Outlet { started: self.started, topic, current_topic, timestamp_unit: self.timestamp_unit };
             self.tasks.push(Task::start(input, outlet, self.store.clone()));
         }
     }
@@ -288,5 +296,6 @@ fn needs_generated_identity(input: &Input) -> bool {
 fn collect(task: &Task, broker: &mut Broker) {
     let mut mailbox = task.mailbox.borrow_mut();
     std::mem::take(&mut mailbox.messages).into_iter().for_each(|message| broker.add(message));
+    broker.send_unstored(std::mem::take(&mut mailbox.current));
     mailbox.results.drain(..).for_each(|outcome| broker.add_result(outcome));
 }

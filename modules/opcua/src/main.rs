@@ -47,6 +47,7 @@ fn source(data: Option<&Path>, named: &Rc<NamedFiles>, purpose: Purpose) -> Resu
     Source::from_environment(IMAGE, data, move |files, variables, budget| {
         map::parse(files, variables, budget, &named, purpose)
     })
+    .map(|source| source.tolerating(|map| map.misplaced.clone()))
 }
 
 /// The certificates of a command, which shares them with the container's program.

@@ -181,7 +181,6 @@ impl Process {
             [("HOME", "/root"), ("PATH", "/bin:/usr/bin")].map(|(name, value)| (name.into(), value.into()));
         let environment = Rc::new(defaults.into_iter().chain(sys::environment()).collect());
         let directory = path::normal(&sys::working_directory());
-        furnish();
         Self { first: true, ..Self::new(&program, arguments, environment, directory, descriptors) }
     }
 
@@ -275,29 +274,6 @@ impl Process {
                 code
             }
         }
-    }
-}
-
-/// Creates the directories and files that scripts expect (`touch /tmp/healthy`) and that images of WebAssembly programs
-/// lack. That happens once, where the container may write.
-fn furnish() {
-    if !cfg!(target_os = "wasi")
-        || (sys::make_directory("/tmp").is_err() && sys::container::own_number() != 1)
-    {
-        return;
-    }
-    // Nothing is added to volumes.
-    let mounts = sys::container::mounts();
-    let is_own = |path: &str| !mounts.iter().any(|mount| path.starts_with(&format!("{}/", mount.path)));
-    for path in ["/home", "/mnt", "/root", "/run", "/var", "/var/log", "/var/tmp"] {
-        let _ = is_own(path) && sys::make_directory(path).is_ok();
-    }
-    for (path, text) in [
-        ("/etc/passwd", "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/home:/bin/false\n"),
-        ("/etc/group", "root:x:0:\nnobody:x:65534:\n"),
-    ] {
-        let _ = is_own(path)
-            && sys::File::open(path, How::Create).and_then(|file| file.write(text.as_bytes(), 0)).is_ok();
     }
 }
 

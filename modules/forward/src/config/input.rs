@@ -10,15 +10,17 @@ use sampan_guest::net::Tls;
 use sampan_telegraf::Tags;
 use sampan_telegraf::config::{Document, Filter, Result, Section};
 
-use super::{Context, keys};
+use super::{Context, keys, parser};
 use crate::format::json::{Keys, Layout};
+use crate::format::parser::Parser;
+use crate::format::topic::Rule;
 use crate::http::Url;
 
 /// The readings of the images `sampan/modbus` and `sampan/opcua`.
 const TOPICS: &str = "modbus/+/+/readings,opcua/+/readings";
 const MAX_UNDELIVERED: NonZeroU16 = NonZeroU16::MIN.saturating_add(1000 - 1);
 const INERT: &str = "max_reconnect_interval ping_timeout client_trace influx_parser_type json_strict \
-                     tls_renegotiation_method tls_server_name tls_enable";
+                     tls_renegotiation_method tls_server_name tls_enable data_type";
 /// The node's variables for handlers, which mean nothing here.
 const INERT_VARIABLES: [&str; 5] = ["SUBJECTS", "GROUP", "CONCURRENCY", "MAX_ATTEMPTS", "DEAD_LETTER_TOPIC"];
 
@@ -40,6 +42,9 @@ pub struct Input {
     pub topics: Vec<String>,
     pub qos: Qos,
     pub topic_tag: Option<String>,
+    pub topic_rules: Vec<Rule>,
+    /// Without one, a message is line protocol, or JSON of the `layout`.
+    pub parser: Option<Parser>,
     pub layout: Layout,
     /// The nanoseconds in a unit of line protocol's timestamps.
     pub precision: i64,
@@ -170,7 +175,7 @@ fn parse_url(url: &str) -> Option<(String, bool)> {
 }
 
 fn input(section: &Section<'_>, tags: &Tags, context: &mut Context<'_>) -> Result<Input> {
-    keys::refuse(section, "topic_parsing json_query")?;
+    keys::refuse(section, "json_query")?;
     let mut topics: Vec<String> = section.strings("topics")?.into_iter().map(str::to_owned).collect();
     let is_in_file = !topics.is_empty();
     if !is_in_file {
@@ -200,6 +205,8 @@ fn input(section: &Section<'_>, tags: &Tags, context: &mut Context<'_>) -> Resul
         topics,
         qos,
         topic_tag: topic_tag.map(str::to_owned),
+        topic_rules: parser::topic_rules(section, context)?,
+        parser: parser::read(section, context)?,
         layout: layout(section)?,
         precision: (precision.as_nanos() as i64).max(1),
         filter: Filter::read(section, tags)?.into_owned(),
@@ -207,7 +214,7 @@ fn input(section: &Section<'_>, tags: &Tags, context: &mut Context<'_>) -> Resul
 }
 
 fn layout(section: &Section<'_>) -> Result<Layout> {
-    if section.choice("data_format", &[("influx", false), ("json", true)])? != Some(true) {
+    if section.string("data_format")? != Some("json") {
         return Ok(Layout::Readings);
     }
     section.choice("json_timezone", &[("UTC", ())])?;

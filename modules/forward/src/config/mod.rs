@@ -1,9 +1,12 @@
-//! Telegraf's configuration, checked and turned into inputs, aggregators and outputs. Pure.
+//! Telegraf's configuration, checked and turned into inputs, processors, aggregators and outputs. Pure.
 
 mod exporter;
 mod input;
+mod json_v2;
 mod keys;
 mod output;
+mod parser;
+mod processor;
 #[cfg(test)]
 pub mod tests;
 
@@ -15,6 +18,7 @@ use sampan_telegraf::config::{self, Budget, Document, Files, Filter, Result, Sec
 pub use self::exporter::Exporter;
 pub use self::input::{Broker, Input};
 pub use self::output::{Api, Choice, Format, Output};
+use crate::processors::Processors;
 use crate::windows::Statistic;
 
 /// Each output may have a request in memory.
@@ -25,11 +29,14 @@ const KEPT_WINDOWS: (u32, u32) = (3, 64);
 pub struct Config {
     pub broker: Broker,
     pub inputs: Vec<Input>,
+    pub processors: Processors,
     pub aggregators: Vec<Aggregator>,
     pub outputs: Vec<Output>,
     pub exporters: Vec<Exporter>,
     /// The settings that have no effect, and other things that the user should know.
     pub warnings: Vec<String>,
+    /// Why the first processor or aggregator that cannot run is left out, with its line.
+    pub skipped: Option<String>,
 }
 
 pub struct Aggregator {
@@ -90,8 +97,12 @@ fn read(document: &Document<'_>, mut context: Context<'_>) -> Result<Config> {
         _ => return Err(format!("there are more than {MAX_OUTPUTS} outputs")),
     }
     let (broker, inputs) = input::read_all(document, &mut context)?;
-    context.warnings.extend(document.ignored());
-    Ok(Config { broker, inputs, aggregators, outputs, exporters, warnings: context.warnings })
+    let (processors, mistakes) = processor::read_all(document, &mut context);
+    let skipped = mistakes.first().cloned();
+    let mut warnings = context.warnings;
+    warnings.extend(mistakes);
+    warnings.extend(document.ignored());
+    Ok(Config { broker, inputs, processors, aggregators, outputs, exporters, warnings, skipped })
 }
 
 fn aggregator(section: &Section<'_>, context: &mut Context<'_>) -> Result<Aggregator> {

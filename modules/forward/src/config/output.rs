@@ -56,6 +56,19 @@ pub enum Api {
     },
 }
 
+impl Api {
+    /// Whether all readings go to the same database.
+    pub fn has_one_destination(&self) -> bool {
+        match self {
+            Self::Influx1 { database, retention_policy, .. } => {
+                database.tag.is_none() && retention_policy.tag.is_none()
+            }
+            Self::Influx2 { bucket, .. } => bucket.tag.is_none(),
+            Self::Http { .. } => true,
+        }
+    }
+}
+
 /// A name that a reading's tag may replace.
 pub struct Choice {
     pub default: String,

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use sampan_telegraf::Tags;
 use sampan_telegraf::config::matches;
 
+use crate::binary::fingerprint;
 use crate::config::Exporter;
 use crate::format::prometheus;
-use crate::reading::Reading;
+use crate::reading::{Reading, Value, encode_series};
 
 /// The most memory for the samples, and what one takes without its name and labels.
 const MAX_BYTES: usize = 1 << 20;
@@ -25,21 +27,30 @@ struct Sample {
     value: f64,
     time: i64,
     arrived_at: Duration,
+    /// The fingerprint of its reading's measurement and tags.
+    series: u64,
 }
 
 impl Samples {
-    /// Takes a reading's values, and returns whether there was room for all.
+    /// Takes the values of a reading that the output's filter leaves, and returns whether there was room for all.
     pub fn add(&mut self, reading: &Reading, config: &Exporter, now: Duration) -> bool {
-        let mut labels = String::new();
-        for (name, value) in prometheus::labels(reading, config.naming) {
-            let separator = if labels.is_empty() { "" } else { "," };
-            let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            _ = write!(labels, "{separator}{name}=\"{value}\"");
+        let series = fingerprint(&[&encode_series(&reading.series)]);
+        // Without that tag, the series may be shared with sound nodes. The value then only expires.
+        if has_failed(reading) && reading.series.tags.contains_key("id") {
+            self.all.retain(|_, sample| sample.series != series || sample.time > reading.time);
+            self.count_bytes();
         }
+        let Some(reading) = &reading.filtered(&config.filter) else { return true };
+        let mut labels = prometheus::labels(reading, config.naming);
+        let common = render_labels(&labels);
         let mut has_room = true;
-        for (name, value) in prometheus::samples(reading, config.naming) {
-            let key = [&name, "{", &labels, "}"].concat();
-            let sample = Sample { value, time: reading.time, arrived_at: now };
+        for prometheus::Sample { name, original, value } in prometheus::samples(reading, config.naming) {
+            let own = original.map(|original| {
+                labels.insert(prometheus::FIELD_LABEL.into(), original);
+                render_labels(&labels)
+            });
+            let key = [&name, "{", own.as_ref().unwrap_or(&common), "}"].concat();
+            let sample = Sample { value, time: reading.time, arrived_at: now, series };
             match self.all.get_mut(&key) {
                 Some(newer) if newer.time > reading.time => {}
                 Some(older) => *older = sample,
@@ -56,6 +67,10 @@ impl Samples {
     pub fn expire(&mut self, config: &Exporter, now: Duration) {
         let Some(expiration) = config.expiration else { return };
         self.all.retain(|_, sample| now < sample.arrived_at + expiration);
+        self.count_bytes();
+    }
+
+    fn count_bytes(&mut self) {
         self.bytes = self.all.keys().map(|key| SAMPLE_BYTES + key.len()).sum();
     }
 
@@ -85,6 +100,25 @@ impl Samples {
     }
 }
 
+/// Whether a reading says that its OPC UA node has no good value, so that the former one no longer holds.
+fn has_failed(reading: &Reading) -> bool {
+    let quality = reading.fields.iter().find(|(name, _)| name == "Quality");
+    let Some((_, Value::String(text))) = quality else { return false };
+    // The text ends with the status, whose two highest bits are zero if it is good.
+    let digits = text.trim_end_matches(')').rsplit_once("0x").map(|(_, digits)| digits);
+    digits.and_then(|digits| u32::from_str_radix(digits, 16).ok()).is_some_and(|status| status >> 30 != 0)
+}
+
+fn render_labels(labels: &Tags) -> String {
+    let mut text = String::new();
+    for (name, value) in labels {
+        let separator = if text.is_empty() { "" } else { "," };
+        let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        _ = write!(text, "{separator}{name}=\"{value}\"");
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,6 +142,20 @@ mod tests {
         assert_eq!(samples.render(&config), expected);
         samples.expire(&config, Duration::from_mins(1));
         assert_eq!(samples.render(&config), "# TYPE m untyped\nm 3 7\n");
+    }
+
+    #[test]
+    fn the_value_of_a_node_that_fails_goes_at_once() {
+        let config = exporter("fieldexclude = ['Quality']");
+        let mut samples = Samples::default();
+        for line in [
+            r#"m,id=a f=1,Quality="(0x0)" 1"#,
+            r#"m,id=b f=2,Quality="(0x0)" 1"#,
+            r#"m,id=a Quality="(0x808C0000)" 2"#,
+        ] {
+            samples.add(&reading(line), &config, Duration::ZERO);
+        }
+        assert_eq!(samples.render(&config), "# TYPE m_f untyped\nm_f{id=\"b\"} 2\n");
     }
 
     #[test]

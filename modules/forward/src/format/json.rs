@@ -1,12 +1,13 @@
 //! JSON: the form of Telegraf's serializer in both directions, and any other as Telegraf's parser reads it.
 //!
-//! Every number becomes a float. JSON does not tell 230 from 230.0, and a database refuses a field whose type changes.
+//! A number becomes a float, unless its reading is [`TYPED`]. Most programs write 230.0 as 230, and a database refuses a field
+//! whose type changes.
 
 use std::fmt::Write as _;
 use std::time::SystemTime;
 
 use sampan_telegraf::config::matches;
-use sampan_telegraf::{Series, Tags};
+use sampan_telegraf::{Series, TYPED, Tags};
 use serde_json::{Map, Value as Json};
 
 use super::{MAX_VALUES, Parsed, TOO_MANY_VALUES};
@@ -142,9 +143,23 @@ fn structured(mut object: Map<String, Json>, now: i64) -> Result<Parsed, String>
     let time = timestamp.map(|timestamp| nanoseconds(timestamp, None)).transpose()?;
     let exact = object.get("timestamp_ns").and_then(Json::as_i64);
     let time = time.map(|time| refine(time, exact));
-    let fields = leaves(values)?;
+    let is_typed = object.get(TYPED).is_some_and(Json::is_f64);
+    let fields = if is_typed { typed(values)? } else { leaves(values)? };
     let reading = Reading { series: Series { measurement, tags }, fields, time: time.unwrap_or(now) };
     Ok(Parsed { reading, has_timestamp: time.is_some() })
+}
+
+/// The fields of a reading whose floats all have a point or an exponent.
+fn typed(mut values: Map<String, Json>) -> Result<Vec<(String, Value)>, String> {
+    let mut fields = Vec::new();
+    values.retain(|name, json| {
+        let integer = json.as_i64().map(Value::Integer).or_else(|| json.as_u64().map(Value::Unsigned));
+        let Some(integer) = integer else { return true };
+        fields.push((name.clone(), integer));
+        false
+    });
+    fields.append(&mut leaves(values)?);
+    Ok(fields)
 }
 
 /// A poller adds the exact time to a reading whose `timestamp` is that of the one before. It counts only within a second
@@ -320,6 +335,18 @@ mod tests {
         let expected =
             r#"m,slave_id=1 a=230,b=0.30000000000000004,c=true,d="x",f_0=1,f_1=2,g=9007199254740992 7"#;
         assert_eq!(lines(&text, &Layout::Readings).unwrap(), [expected]);
+    }
+
+    #[test]
+    fn a_pollers_integers_stay_integers_unless_a_program_has_respelt_its_numbers() {
+        let fields = r#"{"a":-1,"b":18446744073709551615,"c":230.0,"d":1e21}"#;
+        for (marker, expected) in [
+            ("1.0", "m a=-1i,b=18446744073709551615u,c=230,d=1000000000000000000000 7"),
+            ("1", "m a=-1,b=18446744073709552000,c=230,d=1000000000000000000000 7"),
+        ] {
+            let text = format!(r#"{{"fields":{fields},"name":"m","typed":{marker}}}"#);
+            assert_eq!(lines(&text, &Layout::Readings).unwrap(), [expected]);
+        }
     }
 
     #[test]

@@ -1,8 +1,16 @@
 //! The formats in which readings arrive and leave. Pure.
 
+#[cfg(test)]
+mod fuzz;
 pub mod json;
+pub mod json_v2;
 pub mod line;
+pub mod parser;
 pub mod prometheus;
+#[cfg(test)]
+mod tests;
+pub mod topic;
+pub mod value;
 
 use crate::reading::Reading;
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use sampan_guest::net::{Connecting, Pollable, Tls};
 use sampan_guest::problems::Cause;
+use sampan_http::{Ended, Socket};
 
 use super::response::Parser;
 use super::{Response, Url};
-use crate::socket::{Ended, Socket};
 
 /// A router on the way may have forgotten a connection that was idle for longer.
 const MAX_IDLE: Duration = Duration::from_secs(55);
@@ -57,6 +57,8 @@ pub struct Client {
     /// The connection of the last request, and since when it is idle.
     idle: Option<(Socket, Duration)>,
     exchange: Option<Exchange>,
+    /// Whether the last request was sent to its end, so that the server may have carried it out.
+    pub has_sent: bool,
 }
 
 struct Exchange {
@@ -95,13 +97,17 @@ impl Client {
             }
         };
         let request = Transfer { bytes: encode(server, request), sent: 0, parser: Parser::default() };
+        self.has_sent = false;
         self.exchange = Some(Exchange { stage, request, is_reused, deadline: now + server.timeout });
         Ok(())
     }
 
     /// Sends and receives what is possible now. Returns the result when there is one.
     pub fn advance(&mut self, server: &Server, now: Duration) -> Option<Result<Response, Failure>> {
-        let result = self.exchange.as_mut()?.advance(server, now).transpose()?;
+        let exchange = self.exchange.as_mut()?;
+        let result = exchange.advance(server, now);
+        self.has_sent = !exchange.request.has_more();
+        let result = result.transpose()?;
         let exchange = self.exchange.take()?;
         if let (Ok(response), Stage::Open(socket, _)) = (&result, exchange.stage)
             && !response.is_last

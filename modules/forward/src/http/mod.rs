@@ -1,6 +1,10 @@
 //! HTTP/1.1 for the outputs: one request at a time, on a connection that is kept.
+//!
+//! The node's `wasi:http` is not used, because it has neither a CA nor a client certificate for a single server.
 
 mod client;
+#[cfg(test)]
+mod fuzz;
 mod response;
 mod url;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use httparse::Status;
+use sampan_http::{Body, BodyError, MAX_HEAD_BYTES};
 
-const MAX_HEAD_BYTES: usize = 16 << 10;
 const MAX_HEADERS: usize = 100;
 const MAX_BYTES: usize = 1 << 20;
 const KEPT_BYTES: usize = 4 << 10;
@@ -34,16 +34,12 @@ pub struct Parser {
     is_tunnel: bool,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Default)]
 enum Expected {
     #[default]
     Head,
-    Body(usize),
+    Body(Body),
     UntilClosed,
-    ChunkSize,
-    Chunk(usize),
-    ChunkEnd,
-    Trailer,
 }
 
 impl Parser {
@@ -58,12 +54,10 @@ impl Parser {
             return Err(OVERSIZED);
         }
         self.input.extend_from_slice(bytes);
-        while self.expected != Expected::Body(0) {
-            match self.step()? {
-                Some(expected) => self.expected = expected,
-                None if self.input.len() > MAX_HEAD_BYTES => return Err(OVERSIZED),
-                None => return Ok(None),
-            }
+        let is_complete = self.advance()?;
+        self.response.body.truncate(KEPT_BYTES);
+        if !is_complete {
+            return Ok(None);
         }
         // Surplus bytes would be taken for the response to the next request.
         self.response.is_last |= !self.input.is_empty();
@@ -72,51 +66,32 @@ impl Parser {
 
     /// The response, if the end of the connection completes it.
     pub fn closed(&mut self) -> Option<Response> {
-        (self.expected == Expected::UntilClosed).then(|| std::mem::take(&mut self.response))
+        matches!(self.expected, Expected::UntilClosed).then(|| std::mem::take(&mut self.response))
     }
 
-    /// Consumes one part, and returns what comes next; `None` if more bytes are needed.
-    fn step(&mut self) -> Result<Option<Expected>, &'static str> {
-        Ok(Some(match self.expected {
-            Expected::Chunk(0) => Expected::ChunkEnd,
-            _ if self.input.is_empty() => return Ok(None),
-            Expected::Head => return self.head(),
-            Expected::Body(left) => Expected::Body(left - self.keep(left)),
-            Expected::Chunk(left) => Expected::Chunk(left - self.keep(left)),
-            Expected::UntilClosed => {
-                self.keep(usize::MAX);
-                Expected::UntilClosed
-            }
-            Expected::ChunkSize | Expected::ChunkEnd | Expected::Trailer => {
-                let Some(end) = self.input.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
-                match (self.expected, self.input.drain(..=end).as_slice()) {
-                    (Expected::Trailer, b"\r\n") => Expected::Body(0),
-                    (Expected::Trailer, _) => Expected::Trailer,
-                    (Expected::ChunkEnd, b"\r\n") => Expected::ChunkSize,
-                    (Expected::ChunkEnd, _) => return Err(MALFORMED),
-                    (_, line) => match httparse::parse_chunk_size(line) {
-                        Ok(Status::Complete((_, 0))) => Expected::Trailer,
-                        Ok(Status::Complete((_, size))) => Expected::Chunk(checked(size)?),
-                        _ => return Err(MALFORMED),
-                    },
-                }
-            }
-        }))
-    }
-
-    /// Consumes bytes of the body, and returns their number.
-    fn keep(&mut self, most: usize) -> usize {
-        let count = most.min(self.input.len());
-        let room = KEPT_BYTES - self.response.body.len();
-        self.response.body.extend(self.input.drain(..count).take(room));
-        count
+    /// Consumes the input, and returns whether the response is complete.
+    fn advance(&mut self) -> Result<bool, &'static str> {
+        while matches!(self.expected, Expected::Head) {
+            let Some(expected) = self.head()? else { return Ok(false) };
+            self.expected = expected;
+        }
+        let Expected::Body(body) = &mut self.expected else {
+            self.response.body.append(&mut self.input);
+            return Ok(false);
+        };
+        body.read(&mut self.input, &mut self.response.body, MAX_BYTES).map_err(|error| match error {
+            BodyError::Malformed => MALFORMED,
+            BodyError::Oversized => OVERSIZED,
+        })
     }
 
     fn head(&mut self) -> Result<Option<Expected>, &'static str> {
         let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
         let mut head = httparse::Response::new(&mut headers);
-        let Status::Complete(length) = head.parse(&self.input).map_err(|_| MALFORMED)? else {
-            return Ok(None);
+        let length = match head.parse(&self.input).map_err(|_| MALFORMED)? {
+            Status::Complete(length) if length <= MAX_HEAD_BYTES => length,
+            Status::Partial if self.input.len() <= MAX_HEAD_BYTES => return Ok(None),
+            _ => return Err(OVERSIZED),
         };
         let header = |name: &str| {
             let found = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
@@ -126,9 +101,12 @@ impl Parser {
         let status = head.code.ok_or(MALFORMED)?;
         let expected = match header("content-length") {
             _ if (100..200).contains(&status) => Expected::Head,
-            _ if self.is_tunnel || status == 204 || status == 304 => Expected::Body(0),
-            _ if has("transfer-encoding", "chunked") => Expected::ChunkSize,
-            Some(length) => Expected::Body(checked(length.parse().map_err(|_| MALFORMED)?)?),
+            _ if self.is_tunnel || status == 204 || status == 304 => Expected::Body(Body::Bytes(0)),
+            _ if has("transfer-encoding", "chunked") => Expected::Body(Body::ChunkSize),
+            Some(length) => {
+                let length: u64 = length.parse().map_err(|_| MALFORMED)?;
+                Expected::Body(Body::Bytes(length.try_into().unwrap_or(usize::MAX)))
+            }
             None => Expected::UntilClosed,
         };
         self.response = Response {
@@ -138,15 +116,11 @@ impl Parser {
             retry_after: header("retry-after").and_then(|text| text.parse().ok()).map(Duration::from_secs),
             is_last: head.version == Some(0)
                 || has("connection", "close")
-                || expected == Expected::UntilClosed,
+                || matches!(expected, Expected::UntilClosed),
         };
         self.input.drain(..length);
         Ok(Some(expected))
     }
-}
-
-fn checked(size: u64) -> Result<usize, &'static str> {
-    usize::try_from(size).ok().filter(|size| *size <= MAX_BYTES).ok_or(OVERSIZED)
 }
 
 #[cfg(test)]
@@ -191,6 +165,7 @@ mod tests {
             ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n".into(), MALFORMED),
             ("HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n".into(), OVERSIZED),
             (format!("HTTP/1.1 200 OK\r\nA: {}", "b".repeat(MAX_HEAD_BYTES)), OVERSIZED),
+            (format!("HTTP/1.1 200 OK\r\nA: {}\r\n\r\n", "b".repeat(MAX_HEAD_BYTES)), OVERSIZED),
             (format!("HTTP/1.1 200 OK\r\n\r\n{}", "b".repeat(MAX_BYTES)), OVERSIZED),
             ("HTTP/1.1 100 Continue\r\n\r\n".repeat(MAX_BYTES / 20), OVERSIZED),
         ] {

@@ -2,8 +2,11 @@
 //! confirmed it, or when it is set aside.
 
 mod backlog;
+mod collisions;
+mod floats;
 mod progress;
 pub mod queues;
+mod repeats;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -16,16 +19,24 @@ use sampan_guest::net::Pollable;
 use sampan_guest::problems::{Cause, ConnectionWatch, Problem};
 
 use self::backlog::{Backlog, Entry};
+use self::collisions::Collisions;
+use self::floats::Floats;
 use self::progress::Progress;
+use self::repeats::Repeats;
 use self::request::{Batch, Unfit};
 use self::verdict::{Verdict, describe};
-use crate::config::{self, Api};
+use crate::config::{self, Api, Format};
 use crate::http::{Client, Failure, Response, Server};
 use crate::reading::Reading;
 use crate::rejected::{Rejected, Subject};
 
 /// The pause after the queue could not be written.
 const SPILL_PAUSE: Duration = Duration::from_secs(2);
+/// Readings within so many nanoseconds of one that is too old share its fate. A request for each of a night's readings would
+/// hold up the new ones for hours, and trying a newer one first would make Prometheus refuse those before it.
+const SAME_AGE: u64 = 60_000_000_000;
+/// After an outage of this length, a database may refuse the last changes of values as too old.
+const LONG_OUTAGE: Duration = Duration::from_mins(10);
 
 pub struct Output {
     pub config: config::Output,
@@ -40,8 +51,19 @@ pub struct Output {
     /// When the readings after those are due.
     flush_at: Option<Duration>,
     creation: Creation,
-    /// Why the refused reading for which the output waits cannot be set aside.
-    blockage: Option<String>,
+    floats: Floats,
+    /// Since when its requests have failed.
+    failing_since: Option<Duration>,
+    collisions: Collisions,
+    /// `None` unless it is a remote write. Other servers take a reading twice.
+    repeats: Option<Repeats>,
+    /// The number of the last message that the broker may have sent before. The caller sets it before it adds the readings.
+    pub duplicate: Option<u64>,
+    has_logged_repeat: bool,
+    /// Whether its database is new, is back after a long outage, or has refused readings as too old. The caller resets it.
+    pub may_lack_values: bool,
+    /// When such a refusal has last set that. Values with old times at their source are refused each time.
+    too_old_at: Option<Duration>,
     watch: ConnectionWatch,
     /// The last failure that was logged.
     logged: Option<String>,
@@ -63,7 +85,7 @@ enum Creation {
 }
 
 impl Output {
-    pub fn open(config: config::Output, queues: &Path, capacity: u64) -> Self {
+    pub fn open(config: config::Output, data: &Path, capacity: u64) -> Self {
         let urls: Vec<_> = config.servers.iter().map(|server| server.url.to_string()).collect();
         let peer = format!("the server of outputs.{} at {}", config.kind, urls.join(" and "));
         let (address, access) = match config.api {
@@ -77,8 +99,17 @@ impl Output {
         if config.asks_to_skip_verify {
             watch.if_refused += ", which must have signed the certificate even with insecure_skip_verify";
         }
+        let mut backlog = Backlog::open(&queues::directory(data).join(&config.id), capacity);
+        let mut repeats = None;
+        if let Format::RemoteWrite(naming) = config.format {
+            let repeats = repeats.insert(Repeats::new(naming));
+            // The queue keeps its first record until all of its readings are delivered.
+            for entry in backlog.front().into_iter().flatten() {
+                repeats.mark_unconfirmed(&entry.bytes);
+            }
+        }
         Self {
-            backlog: Backlog::open(&queues.join(&config.id), capacity),
+            backlog,
             client: Client::default(),
             server: 0,
             request: None,
@@ -86,7 +117,14 @@ impl Output {
             due_through: 0,
             flush_at: None,
             creation: Creation::NotNeeded,
-            blockage: None,
+            floats: Floats::open(data.join("floats").join(&config.id)),
+            failing_since: None,
+            collisions: Collisions::default(),
+            repeats,
+            duplicate: None,
+            has_logged_repeat: false,
+            may_lack_values: false,
+            too_old_at: None,
             watch,
             logged: None,
             spill_error: None,
@@ -96,7 +134,16 @@ impl Output {
 
     /// Adds a reading that has passed the output's filter.
     pub fn add(&mut self, reading: &Reading, sequence: u64, now: Duration) {
-        self.backlog.push(Entry { sequence, bytes: reading.encode() });
+        if let Format::RemoteWrite(naming) = self.config.format {
+            self.collisions.observe(reading, naming, now);
+        }
+        let bytes = reading.encode();
+        if self.duplicate == Some(sequence)
+            && let Some(repeats) = &mut self.repeats
+        {
+            repeats.mark_unconfirmed(&bytes);
+        }
+        self.backlog.push(Entry { sequence, bytes });
         self.flush_at.get_or_insert(now + self.config.batching.interval);
     }
 
@@ -122,6 +169,9 @@ impl Output {
             return;
         }
         let had_stored = self.backlog.has_stored();
+        if !had_stored {
+            self.mark_request_unconfirmed();
+        }
         match self.backlog.spill() {
             Ok(()) => self.spill_error = None,
             Err(error) => {
@@ -175,14 +225,7 @@ impl Output {
 
     pub fn add_problems(&self, now: Duration, problems: &mut Vec<Problem>) {
         problems.extend(self.watch.problem(now));
-        if let Some(error) = &self.blockage {
-            let message = format!(
-                "the output {} waits, because a reading is refused and rejected.jsonl takes no more: {error}; \
-                 mend the cause that the log names, remove the file, raise SAMPAN_FORWARD_REJECTED_BYTES, or make room on the volume",
-                self.config.id
-            );
-            problems.push(Problem::new("StorageFull", Cause::Other, message));
-        }
+        problems.extend(self.collisions.problem(now));
         if let Some((error, _)) = &self.spill_error {
             let message = format!(
                 "the queue of the output {} takes no readings, so all outputs wait for it: {error}; \
@@ -209,17 +252,21 @@ impl Output {
         if entries.is_empty() {
             return Ok(());
         }
-        match request::write(&self.config, &server.url, entries, self.progress.limit) {
+        match request::write(&self.config, &server.url, entries, self.progress.limit, &self.floats) {
             Ok((request, batch)) => {
                 self.client.start(server, request, now)?;
                 self.request = Some(Purpose::Write(batch));
             }
-            Err(Unfit(place, reason)) => _ = self.set_aside(place, reason, now, rejected),
+            Err(Unfit(place, reason)) => self.set_aside(&[place], reason, now, rejected),
         }
         Ok(())
     }
 
     fn finish(&mut self, result: Result<Response, Failure>, now: Duration, rejected: &mut Rejected) {
+        // With these statuses, a proxy has lost the server's response.
+        if matches!(result, Err(_) | Ok(Response { status: 502 | 504, .. })) {
+            self.mark_request_unconfirmed();
+        }
         match (self.request.take(), result) {
             (Some(Purpose::Write(batch)), Ok(response)) => {
                 self.handle_response(batch, &response, now, rejected)
@@ -246,12 +293,19 @@ impl Output {
     fn handle_response(&mut self, batch: Batch, response: &Response, now: Duration, rejected: &mut Rejected) {
         let creation = std::mem::replace(&mut self.creation, Creation::NotNeeded);
         let status = format!("it responds with status {}", response.status);
-        self.blockage = None;
         match verdict::verdict(&self.config, response) {
             Verdict::Stored => {
+                self.update_repeats(&batch.places, Repeats::mark_stored);
                 self.backlog.remove(&batch.places);
                 self.progress.stored();
-                self.watch.connected(now);
+                self.may_lack_values |= creation == Creation::Tried;
+                self.responded(now);
+                if self.floats.stored() {
+                    log::info!(
+                        "{} has found integers that its database has as floats, and writes them so",
+                        self.config.id
+                    );
+                }
                 if self.logged.take().is_some() {
                     log::info!("{} takes readings again", self.config.id);
                 }
@@ -281,15 +335,74 @@ impl Output {
         self.pause(describe(&self.config, response), now, response.retry_after);
     }
 
+    fn responded(&mut self, now: Duration) {
+        self.watch.connected(now);
+        self.may_lack_values |= self.failing_since.take().is_some_and(|since| now >= since + LONG_OUTAGE);
+    }
+
     /// Goes on with the search for the refused reading, or sets it aside.
     fn handle_refusal(&mut self, batch: &Batch, response: &Response, now: Duration, rejected: &mut Rejected) {
-        self.watch.connected(now);
-        if let [place] = *batch.places
-            && !self.set_aside(place, &describe(&self.config, response), now, rejected)
-        {
-            return;
-        }
+        self.responded(now);
         self.progress.refused(batch.places.len());
+        let [place] = *batch.places else { return };
+        if verdict::is_about_order(response) && self.is_repeat(place) {
+            return self.skip_repeat(place);
+        }
+        let mut places = vec![place];
+        if let Some(refused) = self.reading(place) {
+            if verdict::is_about_age(response) && self.config.api.has_one_destination() {
+                if self.too_old_at.is_none_or(|time| now >= time + LONG_OUTAGE) {
+                    self.too_old_at = Some(now);
+                    self.may_lack_values = true;
+                }
+                let is_as_old = |other: Reading| other.time.abs_diff(refused.time) <= SAME_AGE;
+                places.extend((place + 1..).take_while(|next| self.reading(*next).is_some_and(is_as_old)));
+            } else if matches!(self.config.format, Format::Line(_))
+                && self.floats.refused(
+                    &batch.database,
+                    &refused,
+                    &String::from_utf8_lossy(response.body.as_ref()),
+                )
+            {
+                return;
+            }
+        }
+        self.set_aside(&places, &describe(&self.config, response), now, rejected);
+    }
+
+    /// Whether the server has the reading at a place, if it calls that out of order.
+    fn is_repeat(&mut self, place: usize) -> bool {
+        let Some(repeats) = &self.repeats else { return false };
+        let entry = self.backlog.front().ok().and_then(|entries| entries.get(place));
+        entry.is_some_and(|entry| repeats.is_repeat(&entry.bytes))
+    }
+
+    fn skip_repeat(&mut self, place: usize) {
+        if !self.has_logged_repeat {
+            self.has_logged_repeat = true;
+            log::info!("{} skips repeated readings that its server refuses as out of order", self.config.id);
+        }
+        self.update_repeats(&[place], Repeats::mark_stored);
+        self.backlog.remove(&[place]);
+    }
+
+    /// Records that the server may store the readings of the present request without confirming them.
+    fn mark_request_unconfirmed(&mut self) {
+        if self.client.has_sent
+            && let Some(Purpose::Write(batch)) = &self.request
+        {
+            let places = batch.places.clone();
+            self.update_repeats(&places, Repeats::mark_unconfirmed);
+        }
+    }
+
+    /// Calls `update` for the readings at these places of the backlog.
+    fn update_repeats(&mut self, places: &[usize], update: fn(&mut Repeats, &[u8])) {
+        let Some(repeats) = &mut self.repeats else { return };
+        let Ok(entries) = self.backlog.front() else { return };
+        for entry in places.iter().filter_map(|place| entries.get(*place)) {
+            update(repeats, &entry.bytes);
+        }
     }
 
     fn fail(&mut self, failure: Failure, now: Duration) {
@@ -316,34 +429,33 @@ impl Output {
             );
             self.logged = Some(error);
         }
+        self.failing_since.get_or_insert(now);
         self.progress.failed(now, retry_after);
         self.client.close();
         self.server = (self.server + 1) % self.config.servers.len().max(1);
     }
 
-    /// Moves a refused reading to the file, and returns whether that has taken it. Otherwise the output waits for room.
-    fn set_aside(&mut self, place: usize, reason: &str, now: Duration, rejected: &mut Rejected) -> bool {
-        if let Some(subject) = self.subject(place)
-            && let Err(error) = rejected.try_add(&subject, reason, now)
-        {
-            self.blockage = Some(error.to_string());
-            self.pause(reason.to_owned(), now, None);
-            return false;
+    /// Moves refused readings to the file. Those for which it has no room are dropped, so that they hold up no others.
+    fn set_aside(&mut self, places: &[usize], reason: &str, now: Duration, rejected: &mut Rejected) {
+        self.floats.end_trial();
+        self.update_repeats(places, Repeats::forget);
+        for place in places {
+            match self.reading(*place) {
+                Some(reading) => {
+                    rejected.add(&Subject::Reading(reading, Some(self.config.id.clone())), reason, now)
+                }
+                None => self.backlog.has_lost = true,
+            }
         }
-        self.blockage = None;
-        // The queue forgets the reading at once, so the file must have it first.
+        // The queue forgets the readings at once, so the file must have them first.
         if self.backlog.has_stored() {
             rejected.sync();
         }
-        self.backlog.remove(&[place]);
-        true
+        self.backlog.remove(places);
     }
 
-    /// The reading at a place of the backlog. A damaged one is noted as lost.
-    fn subject(&mut self, place: usize) -> Option<Subject> {
-        let entry = self.backlog.front().ok().and_then(|entries| entries.get(place));
-        let reading = entry.and_then(|entry| Reading::decode(&entry.bytes));
-        self.backlog.has_lost |= reading.is_none();
-        Some(Subject::Reading(reading?, Some(self.config.id.clone())))
+    /// The reading at a place of the backlog, unless it is damaged.
+    fn reading(&mut self, place: usize) -> Option<Reading> {
+        Reading::decode(&self.backlog.front().ok()?.get(place)?.bytes)
     }
 }

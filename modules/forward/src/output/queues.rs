@@ -2,11 +2,16 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use sampan_guest::mqtt::Queue;
 
 use crate::config::Output;
+
+/// The directory of all queues.
+pub fn directory(data: &Path) -> PathBuf {
+    data.join("queues")
+}
 
 /// Gives an output whose destination was edited its former queue, and returns the names of the queues that have
 /// readings and no output.

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use sampan_telegraf::Tags;
 
 use super::backlog::Entry;
+use super::floats::Floats;
 use crate::binary::Writer;
 use crate::config::{Api, Choice, Format, Output};
 use crate::format::{json, line, prometheus};
@@ -37,6 +38,7 @@ pub fn write(
     url: &Url,
     entries: &VecDeque<Entry>,
     limit: usize,
+    floats: &Floats,
 ) -> Result<(Request, Batch), Unfit> {
     let mut places = Vec::new();
     let mut destination = None;
@@ -50,6 +52,10 @@ pub fn write(
         }
         match output.format {
             Format::Line(style) => {
+                floats.apply(&own.0, &mut reading);
+                if !matches!(output.api, Api::Http { .. }) {
+                    rename_time(&mut reading);
+                }
                 line::write(&reading, style, &mut text).map_err(|why| Unfit(place, why))?
             }
             Format::JsonLine { unit } => json::write(&reading, unit, &mut text),
@@ -69,7 +75,7 @@ pub fn write(
             // It may fit into a request of its own.
             _ => {
                 drop((text, protobuf));
-                return write(output, url, entries, place);
+                return write(output, url, entries, place, floats);
             }
         }
     }
@@ -92,6 +98,27 @@ pub fn write(
     let (database, policy) = destination;
     let (method, target) = target(&output.api, url, &database, &policy);
     Ok((Request { method, target, headers, body }, Batch { places, database, is_routed_by_tag }))
+}
+
+/// InfluxDB takes no field and no tag with the name `time`, and may leave it out without an error.
+fn rename_time(reading: &mut Reading) {
+    let Reading { series, fields, .. } = reading;
+    let free_name = |is_taken: &dyn Fn(&str) -> bool| {
+        let mut name = "time_".to_owned();
+        while is_taken(&name) {
+            name.push('_');
+        }
+        name
+    };
+    if let Some(value) = series.tags.remove("time") {
+        series.tags.insert(free_name(&|name| series.tags.contains_key(name)), value);
+    }
+    if let Some(place) = fields.iter().position(|(name, _)| name == "time") {
+        let name = free_name(&|name| fields.iter().any(|(other, _)| other == name));
+        if let Some(field) = fields.get_mut(place) {
+            field.0 = name;
+        }
+    }
 }
 
 /// A reading's database or bucket, and its retention policy.
@@ -155,7 +182,8 @@ mod tests {
         let output = config(section).unwrap().outputs.remove(0);
         let entries =
             lines.iter().map(|text| Entry { sequence: 0, bytes: line::reading(text).encode() }).collect();
-        let (request, batch) = write(&output, &output.servers[0].url, &entries, 1000).unwrap();
+        let (request, batch) =
+            write(&output, &output.servers[0].url, &entries, 1000, &Floats::open("".into())).unwrap();
         (request, batch.places)
     }
 

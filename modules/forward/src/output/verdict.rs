@@ -16,6 +16,8 @@ const ABOUT_READINGS: [&str; 8] = [
     "duplicate sample",
     "too old",
 ];
+/// What they say about one whose time is outside of what they take.
+const ABOUT_AGE: [&str; 3] = ["out of bounds", "too old", "beyond retention policy"];
 /// What they say with status 400 when no reading would pass.
 const ABOUT_SETTINGS: [&str; 6] =
     ["unsupported path", "to an https server", "to https port", "database is required", "gzip", "snappy"];
@@ -73,6 +75,17 @@ pub fn verdict(output: &Output, response: &Response) -> Verdict {
         (_, 400..500) => Verdict::Denied,
         _ => Verdict::Unavailable,
     }
+}
+
+/// Whether a refusal is for the reading's time, whatever its series is.
+pub fn is_about_age(response: &Response) -> bool {
+    let text = String::from_utf8_lossy(&response.body).to_ascii_lowercase();
+    ABOUT_AGE.iter().any(|phrase| text.contains(phrase))
+}
+
+/// Whether a refusal says that the reading's series has a newer sample.
+pub fn is_about_order(response: &Response) -> bool {
+    String::from_utf8_lossy(&response.body).to_ascii_lowercase().contains("out of order")
 }
 
 /// The status and the beginning of the body, on one line.

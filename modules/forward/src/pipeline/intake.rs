@@ -7,6 +7,8 @@ use super::Pipeline;
 use crate::binary::fingerprint;
 use crate::config::Input;
 use crate::format::line::Lines;
+use crate::format::parser::Limit;
+use crate::format::topic::Topic;
 use crate::format::{Parsed, json};
 use crate::reading::Reading;
 use crate::rejected::Subject;
@@ -45,12 +47,25 @@ struct Identities {
     timed: Identity,
     /// The same content may be a new reading, unless the broker says that it repeats this packet.
     untimed: Identity,
+    /// Whether the message only repeats values that have not changed.
+    is_current: bool,
 }
 
 impl Pipeline {
     /// Notes that a connection to the broker begins.
     pub fn connected(&mut self) {
         self.windows.expect_replay();
+    }
+
+    /// Takes values that have not changed. They only keep those of `prometheus_client` from expiring.
+    pub fn take_current(&mut self, message: &Message, now: Now) {
+        let inputs = std::mem::take(&mut self.inputs);
+        let mut identities = Identities { is_current: true, ..Identities::default() };
+        for input in inputs.iter().filter(|input| input.takes(&message.topic)) {
+            // What is not understood was set aside when it was a reading.
+            _ = self.parse(input, message, &mut identities, now);
+        }
+        self.inputs = inputs;
     }
 
     /// Takes the message with the last number.
@@ -96,12 +111,22 @@ impl Pipeline {
         now: Now,
     ) -> Result<(), (Vec<u8>, String)> {
         let refuse = |reason: &str| (message.payload.clone(), reason.to_owned());
-        let text = self.text(message).map_err(refuse)?;
+        if message.payload.len() > MAX_PAYLOAD_BYTES {
+            return Err(refuse("it is larger than 256 KiB"));
+        }
+        let topic = Topic::parse(&message.topic, &input.topic_rules).map_err(|error| refuse(&error))?;
         let arrival = nanoseconds(now.unix);
+        if let Some(parser) = &input.parser {
+            let bytes = MAX_READINGS_BYTES / self.sinks.outputs.len().max(1);
+            let limit = Limit { bytes, reading_bytes: READING_BYTES + topic.bytes() };
+            let mut pass = |parsed| self.pass(parsed, input, &topic, identities, now);
+            return parser.parse(&message.payload, limit, arrival, &mut pass).map_err(|error| refuse(&error));
+        }
+        let text = self.text(message, &topic).map_err(refuse)?;
         if text.starts_with(['{', '[']) {
             for parsed in json::parse(text, &input.layout, arrival).map_err(|error| refuse(&error))? {
                 self.warn_of_rounding(&parsed.reading);
-                self.pass(parsed, input, &message.topic, identities, now);
+                self.pass(parsed, input, &topic, identities, now);
             }
             return Ok(());
         }
@@ -109,7 +134,7 @@ impl Pipeline {
         let mut first_error = None;
         for line in (Lines { rest: text, precision: input.precision, now: arrival }) {
             match line {
-                Ok(parsed) => self.pass(parsed, input, &message.topic, identities, now),
+                Ok(parsed) => self.pass(parsed, input, &topic, identities, now),
                 Err(line) => {
                     invalid.push(line.line);
                     first_error.get_or_insert(line.error);
@@ -125,15 +150,12 @@ impl Pipeline {
     }
 
     /// A message's text, if the memory can hold its readings.
-    fn text<'a>(&self, message: &'a Message) -> Result<&'a str, &'static str> {
-        if message.payload.len() > MAX_PAYLOAD_BYTES {
-            return Err("it is larger than 256 KiB");
-        }
+    fn text<'a>(&self, message: &'a Message, topic: &Topic<'_>) -> Result<&'a str, &'static str> {
         let text = str::from_utf8(&message.payload).map_err(|_| "it is not UTF-8")?;
         let text = text.trim_start_matches('\u{feff}').trim_ascii_start();
         let count = |wanted| text.bytes().filter(|byte| *byte == wanted).count();
         let readings = count(if text.starts_with(['{', '[']) { b'{' } else { b'\n' });
-        let bytes = readings.saturating_mul(READING_BYTES + message.topic.len()).saturating_add(text.len());
+        let bytes = readings.saturating_mul(READING_BYTES + topic.bytes()).saturating_add(text.len());
         if bytes.saturating_mul(self.sinks.outputs.len()) > MAX_READINGS_BYTES {
             return Err("it has too many readings");
         }
@@ -145,7 +167,7 @@ impl Pipeline {
             && let Some((name, _)) = reading
                 .fields
                 .iter()
-                .find(|(_, value)| value.number().is_some_and(|number| number.abs() >= EXACT_INTEGERS))
+                .find(|(_, value)| matches!(value, crate::reading::Value::Float(number) if number.abs() >= EXACT_INTEGERS))
         {
             self.has_warned_of_rounding = true;
             log::warn!(
@@ -154,14 +176,31 @@ impl Pipeline {
         }
     }
 
-    fn pass(&mut self, parsed: Parsed, input: &Input, topic: &str, identities: &mut Identities, now: Now) {
+    fn pass(
+        &mut self,
+        parsed: Parsed,
+        input: &Input,
+        topic: &Topic<'_>,
+        identities: &mut Identities,
+        now: Now,
+    ) {
         let Parsed { mut reading, has_timestamp } = parsed;
         if let Some(key) = &input.topic_tag {
-            reading.series.tags.insert(key.clone(), topic.to_owned());
+            reading.series.tags.insert(key.clone(), topic.name.to_owned());
         }
+        topic.apply(&mut reading);
         let Some(reading) = reading.filtered(&input.filter) else { return };
-        self.last_time = reading.time;
+        let Some(reading) = self.processors.before_aggregators(reading) else { return };
         let is_dropped = self.windows.drops(&reading);
+        if identities.is_current {
+            if !is_dropped {
+                for exporter in &mut self.sinks.exporters {
+                    exporter.add(&reading, now.running);
+                }
+            }
+            return;
+        }
+        self.last_time = reading.time;
         if !is_dropped {
             self.sinks.add(&reading, self.sequence, now.running);
         }

@@ -22,6 +22,7 @@ use self::sinks::Sinks;
 use crate::config::{Config, Input};
 use crate::exporter::Exporter;
 use crate::output::{Output, queues};
+use crate::processors::Processors;
 use crate::reading::Reading;
 use crate::rejected::{Rejected, Retry, SHOWN, Subject};
 use crate::windows::{Clock, Emit, Refusal, SILENCE, Windows};
@@ -54,6 +55,7 @@ pub enum Pressure {
 
 pub struct Pipeline {
     inputs: Vec<Input>,
+    processors: Processors,
     windows: Windows,
     pub sinks: Sinks,
     rejected: Rejected,
@@ -81,7 +83,7 @@ pub struct Pipeline {
 
 impl Pipeline {
     pub fn open(config: Config, storage: &Storage, now: Duration) -> Self {
-        let directory = storage.data.join("queues");
+        let directory = queues::directory(&storage.data);
         let orphans = queues::assign(&directory, &config.outputs).unwrap_or_else(|error| {
             log::error!(
                 "failed to look for the queues of former outputs in {}: {error}",
@@ -90,9 +92,10 @@ impl Pipeline {
             Vec::new()
         });
         let outputs =
-            config.outputs.into_iter().map(|output| Output::open(output, &directory, storage.queue_bytes));
+            config.outputs.into_iter().map(|output| Output::open(output, &storage.data, storage.queue_bytes));
         let mut pipeline = Self {
             inputs: config.inputs,
+            processors: config.processors,
             windows: Windows::new(config.aggregators),
             sinks: Sinks {
                 outputs: outputs.collect(),
@@ -135,7 +138,9 @@ impl Pipeline {
     /// Lets the windows emit readings to the outputs.
     fn with_emitter<T>(&mut self, now: Duration, run: impl FnOnce(&mut Windows, Emit<'_>) -> T) -> T {
         run(&mut self.windows, &mut |reading: Reading| {
-            self.sinks.add(&reading, self.sequence, now);
+            if let Some(reading) = self.processors.after_aggregators(reading) {
+                self.sinks.add(&reading, self.sequence, now);
+            }
             self.last_emitted = Some(self.sequence);
         })
     }
@@ -144,6 +149,11 @@ impl Pipeline {
     pub fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
+    }
+
+    /// The timestamp of the last reading.
+    pub fn last_time(&self) -> Option<Duration> {
+        u64::try_from(self.last_time).ok().map(Duration::from_nanos)
     }
 
     /// Notes that the broker will not send the last message again.
@@ -312,7 +322,7 @@ impl Pipeline {
         if let Some((refusal, _)) = self.uncounted.filter(|(_, time)| now < *time + SHOWN) {
             add("MessagesDropped", format!("a reading is missing from the statistics: {}", refusal.reason()));
         }
-        self.orphans.retain(|name| self.data.join("queues").join(name).exists());
+        self.orphans.retain(|name| queues::directory(&self.data).join(name).exists());
         for name in &self.orphans {
             let cure = format!("give an output alias = \"{name}\" to send them, or remove the directory");
             add(

@@ -26,6 +26,13 @@ impl Sinks {
         }
     }
 
+    /// Records that the servers may already have the readings of this message, which are added next.
+    pub fn mark_duplicate(&mut self, sequence: u64) {
+        for output in &mut self.outputs {
+            output.duplicate = Some(sequence);
+        }
+    }
+
     /// The oldest message of which an output has a reading only in memory.
     pub fn first_unsafe(&self) -> Option<u64> {
         self.outputs.iter().filter_map(|output| output.backlog.first_unsafe()).min()
@@ -38,6 +45,11 @@ impl Sinks {
     /// Whether an output that works has readings in memory.
     pub fn is_draining(&self) -> bool {
         self.outputs.iter().any(|output| !output.is_failing() && output.backlog.memory_count() > 0)
+    }
+
+    /// Whether an output fails, and holds messages back.
+    pub fn is_blocked(&self) -> bool {
+        self.outputs.iter().any(|output| output.is_failing() && output.backlog.memory_count() > 0)
     }
 
     /// Whether an output works, and has delivered messages that another holds back.

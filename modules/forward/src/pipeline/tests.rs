@@ -62,6 +62,33 @@ fn a_message_is_safe_once_every_output_that_wants_it_has_it() {
 }
 
 #[test]
+fn processors_run_before_and_after_the_windows_unless_the_agent_skips_that() {
+    let input = "[[inputs.mqtt_consumer]]\ntopic_tag = ''\n\
+                 topic_parsing = [{topic = 'modbus/#', measurement = '_/name/#'}]\n";
+    let scale = "[[processors.scale]]\nscaling = [{fields = ['x*'], offset = 1}]\n";
+    for (agent, sum) in [
+        ("", 23),
+        ("skip_processors_after_aggregators = true", 22),
+        ("skip_processors_before_aggregators = true", 21),
+    ] {
+        let data = TempDir::new().unwrap();
+        let mut pipeline = open(&data, &format!("[agent]\n{agent}\n{input}{scale}{SUMS}{DATABASE}"));
+        take(&mut pipeline, "a x=10 1\nb x=10 2\nc x=0 11000000000");
+        assert_eq!(deliver(&mut pipeline, 0), [format!("m x_sum={sum} 10000000000")]);
+    }
+}
+
+#[test]
+fn a_message_that_its_parser_refuses_is_set_aside() {
+    let data = TempDir::new().unwrap();
+    let mut pipeline = open(&data, &format!("[[inputs.mqtt_consumer]]\ndata_format = 'value'\n{DATABASE}"));
+    take(&mut pipeline, "4");
+    take(&mut pipeline, "off");
+    assert_eq!(deliver(&mut pipeline, 0), ["mqtt_consumer,topic=modbus/m/1/readings value=4i 5000000000"]);
+    assert_eq!(reasons(&mut pipeline), ["MessagesRejected"]);
+}
+
+#[test]
 fn an_empty_message_is_skipped() {
     let data = TempDir::new().unwrap();
     let mut pipeline = open(&data, DATABASE);

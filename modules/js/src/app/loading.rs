@@ -8,7 +8,7 @@ use log::{info, warn};
 use super::{App, unix_time};
 use crate::engine::Plain;
 use crate::exports::Exports;
-use crate::http::Server;
+use crate::http;
 use crate::versions::Blame;
 
 impl App {
@@ -66,10 +66,10 @@ impl App {
                     format!("failed to listen on port {} (SAMPAN_JS_PORT): {why}", self.port),
                 )
             };
-            match &mut self.server {
-                Some(server) if server.is_listening() => {}
-                Some(server) => server.listen_again(self.port, &self.limits).map_err(failed)?,
-                None => self.server = Some(Server::listen(self.port, &self.limits).map_err(failed)?),
+            // A server that has stopped listening may still have responses to send.
+            let server = self.server.get_or_insert_with(|| http::server(&self.limits));
+            if server.listeners.is_empty() {
+                server.listeners = sampan_http::listen(None, self.port).map_err(failed)?;
             }
         }
         Ok(exports)
@@ -124,7 +124,7 @@ impl App {
         if !self.exports.has_http
             && let Some(server) = &mut self.server
         {
-            server.stop_listening();
+            server.listeners.clear();
         }
         let Some(broker) = &mut self.broker else { return Ok(()) };
         if is_edit {

@@ -16,6 +16,7 @@ use sampan_guest::problems::{self, Cause, Problem, Reporter};
 use sampan_guest::{readiness, shutdown};
 
 use crate::broker::{Attempt, Broker, Outcome};
+use crate::deadline::running_time;
 use crate::engine::{Action, Arguments, CallId, Limits, Operation, Plain};
 use crate::exports::Exports;
 use crate::http::{ConnectionId, Fetch, FetchError, Request, Response, Server};
@@ -106,7 +107,7 @@ impl App {
             let time = self.time_to_next_start();
             self.wait(time, stop.as_ref());
         }
-        self.server.iter_mut().for_each(Server::stop_listening);
+        self.server.iter_mut().for_each(|server| server.listeners.clear());
         let grace = shutdown::grace_left().unwrap_or_default();
         let (closing, now) = (CLOSING_TIME.min(grace / 3), Instant::now());
         let deadline = now + (grace - closing * 2).min(self.limits.call_timeout + closing);
@@ -133,12 +134,12 @@ impl App {
         self.start_schedules();
         self.start_messages(now);
         for (connection, request) in
-            self.server.as_mut().map(|server| server.receive(now)).unwrap_or_default()
+            self.server.as_mut().map(|server| server.receive(running_time())).unwrap_or_default()
         {
-            let Request { method, url, headers, body } = request;
             // The query may contain secrets.
-            let path = url.splitn(4, '/').last().and_then(|rest| rest.split('?').next()).unwrap_or_default();
-            let call = Call::Request(connection, format!("{method} /{path}"));
+            let call = Call::Request(connection, format!("{} {}", request.method, request.path()));
+            let Request { method, host, target, headers, body } = request;
+            let url = format!("http://{host}{target}");
             if self.exports.has_http && self.versions.working().is_some() {
                 self.call(
                     call,
@@ -146,7 +147,7 @@ impl App {
                     vec![Plain::Text(method), Plain::Text(url), Plain::pairs(&headers), Plain::Bytes(body)],
                 );
             } else if let Some(server) = &mut self.server {
-                server.respond(connection, Response::plain(503), now);
+                server.respond(connection, Response::plain(503), running_time());
             }
         }
     }
@@ -245,7 +246,7 @@ impl App {
         }
         self.versions.clean_up(Instant::now());
         self.fetches.retain(|(id, ..)| self.versions.all().any(|version| version.id == *id));
-        self.server.iter_mut().for_each(|server| server.send(Instant::now()));
+        self.server.iter_mut().for_each(|server| server.send(running_time()));
         Ok(())
     }
 
@@ -317,7 +318,7 @@ impl App {
                     Response::plain(500)
                 });
                 if let Some(server) = &mut self.server {
-                    server.respond(connection, response, now);
+                    server.respond(connection, response, running_time());
                 }
             }
             (Some(Call::Schedule(expression)), Err(why)) => {

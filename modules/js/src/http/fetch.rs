@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use sampan_http::is_managed;
 use wasip2::http::outgoing_handler::handle;
 use wasip2::http::types::{
     ErrorCode, Fields, FutureIncomingResponse, IncomingBody, Method, OutgoingBody, OutgoingRequest, Scheme,
@@ -9,8 +10,11 @@ use wasip2::http::types::{
 use wasip2::io::poll::Pollable;
 use wasip2::io::streams::{InputStream, OutputStream, StreamError};
 
-use super::{Outgoing, READ_BYTES, Response, encoding, is_managed, write};
+use super::{Outgoing, Response, encoding};
 use crate::deadline::Deadline;
+
+/// The most bytes of one read.
+const READ_BYTES: u64 = 16 << 10;
 
 /// Many services refuse a request without a user agent.
 const USER_AGENT: &str = "sampan-js";
@@ -154,5 +158,20 @@ fn describe(code: &ErrorCode) -> String {
         ErrorCode::ConnectionRefused => "connection refused".into(),
         ErrorCode::TlsCertificateError => "the server's certificate is not trusted".into(),
         other => format!("{other:?}").replace("ErrorCode::", ""),
+    }
+}
+
+/// Writes what the stream takes now, and removes it from `bytes`. Returns whether the stream has passed everything on.
+fn write(stream: &OutputStream, bytes: &mut Vec<u8>) -> Result<bool, StreamError> {
+    loop {
+        let room = stream.check_write()?.min(bytes.len() as u64) as usize;
+        if room == 0 {
+            return Ok(bytes.is_empty() && stream.check_write()? > 0);
+        }
+        stream.write(bytes.drain(..room).as_slice())?;
+        if bytes.is_empty() {
+            *bytes = Vec::new();
+            stream.flush()?;
+        }
     }
 }

@@ -2,25 +2,15 @@
 
 mod encoding;
 mod fetch;
-mod server;
-mod wire;
 
-use wasip2::io::streams::{OutputStream, StreamError};
+use std::time::Duration;
+
+pub use sampan_http::{ConnectionId, Request, Response, Server};
 
 pub use self::fetch::{Fetch, FetchError};
-pub use self::server::{ConnectionId, Server};
+use crate::engine::Limits;
 
-/// The most bytes of one read.
-const READ_BYTES: u64 = 16 << 10;
-
-/// A request of a client.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Request {
-    pub method: String,
-    pub url: String,
-    pub headers: Vec<(String, String)>,
-    pub body: Vec<u8>,
-}
+const HEAP_BYTES_PER_CONNECTION: usize = 128 << 10;
 
 /// A request of the script.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,29 +24,14 @@ pub struct Outgoing {
     pub body: Vec<u8>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub struct Response {
-    pub status: u16,
-    pub headers: Vec<(String, String)>,
-    pub body: Vec<u8>,
-}
-
-/// Whether a header describes the connection or the framing, which are not the script's.
-fn is_managed(name: &str) -> bool {
-    matches!(name, "connection" | "content-length" | "keep-alive" | "transfer-encoding" | "upgrade")
-}
-
-/// Writes what the stream takes now, and removes it from `bytes`. Returns whether the stream has passed everything on.
-fn write(stream: &OutputStream, bytes: &mut Vec<u8>) -> Result<bool, StreamError> {
-    loop {
-        let room = stream.check_write()?.min(bytes.len() as u64) as usize;
-        if room == 0 {
-            return Ok(bytes.is_empty() && stream.check_write()? > 0);
-        }
-        stream.write(bytes.drain(..room).as_slice())?;
-        if bytes.is_empty() {
-            *bytes = Vec::new();
-            stream.flush()?;
-        }
-    }
+/// A server for the script's handler, which does not listen yet.
+pub fn server(limits: &Limits) -> Server {
+    let limits = sampan_http::Limits {
+        connections: (limits.heap_bytes / HEAP_BYTES_PER_CONNECTION).clamp(8, 128),
+        patience: Duration::from_secs(1),
+        body_bytes: limits.body_bytes(),
+        buffer_bytes: 2 * limits.body_bytes(),
+        keeps_alive: true,
+    };
+    Server::new(Vec::new(), limits)
 }

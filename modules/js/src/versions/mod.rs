@@ -3,7 +3,6 @@
 //!
 //! Whenever no version runs and the directory's files do not load, the last valid version is loaded in their place.
 
-mod backup;
 mod refusal;
 #[cfg(test)]
 mod tests;
@@ -13,17 +12,17 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use log::{error, warn};
+use sampan_files::{Backup, CHECK_INTERVAL, MAX_BYTES, Policy, Stamp};
 use sampan_guest::problems::{Cause, Problem};
 
-use self::backup::Backup;
 pub use self::refusal::Blame;
 use self::refusal::Refusal;
 use crate::engine::{CallId, Limits, Plain, Script};
-use crate::source::{Source, Stamp};
+use crate::source::{self, Source};
 use crate::zone::Zones;
 
-/// How often the files are checked: WASI cannot watch a directory.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const BACKUP: Policy =
+    Policy { subject: "script", retry_pause: Duration::from_secs(30), max_bytes: 2 * MAX_BYTES };
 /// The heap that a version gets even if the one before it leaves less.
 const LEAST_HEAP_BYTES: usize = 640 << 10;
 /// How long it stays a problem that a version had to be loaded again.
@@ -54,10 +53,12 @@ pub struct Versions {
     /// Of the last candidate.
     origin: Origin,
     retired: Option<Version>,
-    /// Of the files that were read last.
-    stamp: Option<Stamp>,
+    /// Of the files that were read last; it has no value if they could not be listed.
+    stamp: Option<Option<Stamp>>,
     last_valid: Option<Rc<Source>>,
-    backup: Backup,
+    /// `None` without a volume.
+    backup: Option<Backup>,
+    has_read_backup: bool,
     /// Why the directory's files are not the current version.
     refusal: Option<Refusal>,
     /// Why the last valid version has not loaded again.
@@ -68,7 +69,8 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// `backup` is the directory for the last valid version, if there is a volume.
+    /// `backup` is the directory for the last valid version, if there is a volume. It has its own, because the script may be
+    /// on the same volume, and all files beside the script belong to it.
     pub fn new(
         directory: PathBuf,
         file: String,
@@ -89,7 +91,8 @@ impl Versions {
             retired: None,
             stamp: None,
             last_valid: None,
-            backup: Backup::new(backup),
+            backup: backup.map(|directory| Backup::new(directory.join("script"), BACKUP)),
+            has_read_backup: false,
             refusal: None,
             restore_refusal: None,
             crash: None,
@@ -136,8 +139,8 @@ impl Versions {
         if self.candidate.is_some() || self.retired.is_some() {
             return false;
         }
-        if let Some(source) = &self.last_valid {
-            self.backup.retry(source, now);
+        if self.backup.as_ref().is_some_and(|backup| backup.is_retry_due(now)) {
+            self.write_backup(now);
         }
         let Some(source) = self.read_directory(now).or_else(|| self.restore(now)) else { return false };
         let main = source.main().to_owned();
@@ -157,7 +160,7 @@ impl Versions {
 
     /// The directory's files, if they have changed or are due for another attempt.
     fn read_directory(&mut self, now: Instant) -> Option<Rc<Source>> {
-        let stamp = Stamp::read(&self.directory);
+        let stamp = source::stamp(&self.directory).ok();
         if self.stamp.as_ref() == Some(&stamp) {
             let refusal = self.refusal.as_ref()?;
             let may_pass = refusal.blame != Blame::Files || self.current.is_none();
@@ -169,7 +172,7 @@ impl Versions {
         }
         let source = Source::read(&self.directory, &self.file);
         // After a change meanwhile, the files may be of two versions.
-        if stamp != Stamp::read(&self.directory) {
+        if stamp != source::stamp(&self.directory).ok() {
             return None;
         }
         self.stamp = Some(stamp);
@@ -206,10 +209,17 @@ impl Versions {
 
     /// The files of the last valid version, which may be those of an earlier container.
     fn last_valid(&mut self, now: Instant) -> Option<Rc<Source>> {
-        if self.last_valid.is_none() {
-            self.last_valid = self.backup.take(now).map(Rc::new);
+        if self.last_valid.is_none() && !self.has_read_backup {
+            self.has_read_backup = true;
+            self.last_valid = self.backup.as_mut()?.read(Source::decode, now).map(Rc::new);
         }
         self.last_valid.clone()
+    }
+
+    fn write_backup(&mut self, now: Instant) {
+        if let (Some(backup), Some(source)) = (&mut self.backup, &self.last_valid) {
+            backup.write(source.as_bytes(), now);
+        }
     }
 
     /// Whether these files would replace a valid version.
@@ -233,9 +243,8 @@ impl Versions {
         self.restore_refusal = None;
         self.retired = self.current.replace(candidate);
         self.has_loaded = true;
-        // This also repairs a damaged copy, and writes nothing if the copy is the same.
-        self.backup.write(&source, now);
         self.last_valid = Some(source);
+        self.write_backup(now);
         is_edit
     }
 
@@ -292,7 +301,10 @@ impl Versions {
             );
             problems.push(Problem::new("ScriptRestarted", Cause::Other, message));
         }
-        problems.extend(self.backup.problems(now));
+        if let Some(backup) = &self.backup {
+            problems.extend(backup.write_problem());
+            problems.extend(backup.damage_problem(now));
+        }
         problems.extend(self.current.iter().flat_map(|version| version.script.problems()));
         problems
     }

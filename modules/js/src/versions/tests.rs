@@ -156,6 +156,17 @@ fn a_copy_that_cannot_be_written_is_a_problem_until_it_can() {
 }
 
 #[test]
+fn the_copy_of_version_0_6_is_read() {
+    let root = pod("((");
+    let copy = b"\x07\0\0\0main.js\x07\0\0\0main.js\0\0\0\0\x08\0\0\0value.js\x01\0\0\x006\x04\0\0\0\xb4\xeb\x99\xd9";
+    fs::create_dir(root.path().join("data/last-valid")).unwrap();
+    fs::write(root.path().join("data/last-valid/script"), copy).unwrap();
+    let mut container = Container::start(root.path());
+    container.run(0);
+    assert_eq!(container.running().unwrap(), "6");
+}
+
+#[test]
 fn a_copy_that_is_too_large_is_damage() {
     let root = pod("1");
     Container::start(root.path()).run(0);

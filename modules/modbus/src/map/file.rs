@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sampan_telegraf::config::{self, Budget, Files, Result, Variables};
+use sampan_telegraf::config::{self, Budget, Files, Ignored, Result, Variables};
 use sampan_telegraf::topic_level;
 
 use super::{Device, Map, input};
@@ -14,7 +14,8 @@ pub fn parse(files: &Files, variables: Variables<'_>, budget: &Budget) -> Result
         // Maps that version 0.5 has run may have a misspelt section.
         let inputs = document.exact_plugins("inputs", "modbus")?;
         let misspelling = document.check_spelling("inputs", "modbus").err();
-        let mut map = Map { devices: Vec::new(), warnings: document.ignored(), misspelling };
+        let Ignored { warnings, misplaced } = document.ignored_by_poller();
+        let mut map = Map { devices: Vec::new(), warnings, misspelling, misplaced };
         for section in &inputs {
             map.devices.extend(input::read(section, &defaults, budget, &mut map.warnings)?);
         }

@@ -26,6 +26,8 @@ pub struct Map {
     pub warnings: Vec<String>,
     /// The first section that is left out for its misspelt name, with its line.
     pub misspelling: Option<String>,
+    /// The first processor or aggregator that belongs in the forwarder's configuration, with its line.
+    pub misplaced: Option<String>,
 }
 
 /// What one input reads from one slave.

@@ -34,7 +34,9 @@ impl Acl {
     pub fn parse(content: &str) -> Result<Self, String> {
         let (mut acl, mut user) = (Self::default(), None);
         for (number, line) in text::lines(content) {
-            let rule = |value| Rule::parse(value).map_err(|why| format!("{number}: {why}"));
+            let located = |why| format!("{number}: {why}");
+            text::check(line).map_err(located)?;
+            let rule = |value| Rule::parse(value).map_err(located);
             match (text::first_word(line), user) {
                 (("user", name), _) if !name.is_empty() => user = Some(name),
                 (("topic", value), None) => acl.anonymous.push(rule(value)?),

@@ -28,6 +28,10 @@ impl Passwords {
     pub fn parse(content: &str) -> (Self, Vec<String>) {
         let (mut all, mut skipped) = (BTreeMap::new(), Vec::new());
         for (number, line) in text::lines(content) {
+            if let Err(why) = text::check(line) {
+                skipped.push(format!("{number}: this user cannot log in: {why}"));
+                continue;
+            }
             match line.split_once(':').and_then(|(user, hash)| Some((user.trim(), Hash::parse(hash.trim())?))) {
                 Some((user, hash)) => _ = all.entry(user.to_owned()).or_insert(hash),
                 None if line.contains("$argon2") => skipped.push(format!(
@@ -46,9 +50,14 @@ impl Passwords {
     /// As [`Passwords::parse`], but refuses what is no password file at all. A file with a bad entry is taken, because
     /// the edit may also revoke a password.
     pub fn check(file: &Path, content: &str) -> Result<(Self, Vec<String>), String> {
+        // In UTF-16 without a byte order mark, a zero follows each colon.
+        let is_entry =
+            |line: &str| line.split_once(':').is_some_and(|(_, hash)| !hash.starts_with(text::INVALID));
         match text::lines(content).next() {
-            Some((number, _)) if !text::lines(content).any(|(_, line)| line.contains(':')) => {
-                Err(format!("{}:{number}: expected USER:HASH from `mosquitto_passwd`", file.display()))
+            Some((number, first)) if !text::lines(content).any(|(_, line)| is_entry(line)) => {
+                let why = text::check(first).err();
+                let why = why.as_deref().unwrap_or("expected USER:HASH from `mosquitto_passwd`");
+                Err(format!("{}:{number}: {why}", file.display()))
             }
             _ => Ok(Self::parse(content)),
         }

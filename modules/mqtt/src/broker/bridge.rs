@@ -171,7 +171,7 @@ impl Broker {
         else {
             return;
         };
-        let packet = connect_packet(bridge, max_packet_bytes);
+        let packet = connect_packet(bridge, &link.client_id, max_packet_bytes);
         let packet = packet.map(|packet| if link.is_private { packet.with_bridge_flag() } else { packet });
         let packet = packet.map(|packet| if bridge.is_mqtt_31 { packet.with_version_3_1() } else { packet });
         let version = bridge.version;
@@ -259,7 +259,7 @@ impl Broker {
             link.subscriptions.connected(is_present);
         }
         link.subscribe(bridge, connection, now)?;
-        log::info!("bridge {} is connected to {}", bridge.name, connection.peer);
+        log::info!("bridge {} is connected to {} as {:?}", bridge.name, connection.peer, link.client_id);
         let key = link.session;
         let session = self.state.sessions.get_mut(&key).ok_or_else(Ending::gone)?;
         session.connection = Some(id);
@@ -291,7 +291,8 @@ impl Broker {
         let qos =
             if connection.window > 1 { connection.max_qos.min(Qos::AtLeastOnce) } else { Qos::AtMostOnce };
         let retain = link.is_retain_available && bridge.outgoing_retain;
-        let state = wire::Message { qos, retain, ..wire::Message::new(bridge.state_topic(), "1") };
+        let state =
+            wire::Message { qos, retain, ..wire::Message::new(bridge.state_topic(&link.client_id), "1") };
         connection.output.extend(Packet::publish(bridge.version, &state, packet_id)?.encode());
         if qos != Qos::AtMostOnce {
             connection.in_flight.insert(packet_id, link.session);
@@ -372,6 +373,7 @@ impl Broker {
             link.watch.failed(now, why);
         }
         if was_open {
+            link.log_if_unstable(now);
             link.retained.disconnected(now);
             if link.probe_at.take().is_none() {
                 link.probe_pause = FIRST_PROBE_PAUSE;
@@ -427,7 +429,7 @@ impl Broker {
         if bridge.notifications == Notifications::Off {
             return;
         }
-        let message = Message::status(bridge.state_topic(), state.to_owned(), Qos::AtLeastOnce);
+        let message = Message::status(bridge.local_state_topic(), state.to_owned(), Qos::AtLeastOnce);
         let session = link.session;
         self.route_regardless(message, Some(session));
     }

@@ -7,6 +7,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use sampan_guest::problems::ConnectionWatch;
+use sampan_mqtt_delivery::lag::Lag;
 use sampan_mqtt_delivery::sender::{self, Policy, Rejected, Sender};
 use sampan_mqtt_delivery::subscriptions::{Resubscribe, Step, Subscriptions, Wish};
 use sampan_mqtt_wire::server::{Options, Publish, RetainHandling};
@@ -33,6 +34,8 @@ pub struct Dial {
 }
 
 pub struct Link {
+    /// The client ID at the remote broker.
+    pub client_id: String,
     pub session: QueueId,
     /// The queue of the messages that the remote broker has rejected. It exists from the first one on.
     pub rejected: QueueId,
@@ -65,6 +68,9 @@ pub struct Link {
     pub echoes: VecDeque<(u64, Duration)>,
     pub retained: Synchronizer,
     pub watch: ConnectionWatch,
+    pub lag: Lag,
+    /// Whether the log has said that the connection ends again and again.
+    pub has_logged_unstable: bool,
     /// Whether the remote broker has refused the login of this connection.
     pub is_refused: bool,
     /// While it is connected to another address: when the first is tried, and whether the shell has yet to do that.
@@ -78,7 +84,8 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn new(bridge: &Bridge) -> Self {
+    pub fn new(bridge: &Bridge, generated_id: Option<String>) -> Self {
+        let own_id = bridge.client_id.clone().or(generated_id);
         let rate = bridge.rate.and_then(NonZeroU32::new);
         // Where rejected messages are dropped, each is sent as long as a refusal costs no connection.
         let rejected = if bridge.drop_rejected { Rejected::SetAside } else { Policy::BRIDGE.rejected };
@@ -110,7 +117,10 @@ impl Link {
             acknowledged: 0,
             echoes: VecDeque::new(),
             retained: Synchronizer::default(),
-            watch: watch(bridge),
+            watch: watch(bridge, own_id.as_deref()),
+            lag: Lag::default(),
+            has_logged_unstable: false,
+            client_id: own_id.unwrap_or_else(|| bridge.name.clone()),
             is_refused: false,
             probe_at: None,
             wants_probe: false,
@@ -119,6 +129,17 @@ impl Link {
             first_unselected: None,
             last_error: String::new(),
         }
+    }
+
+    /// Logs the problem of a connection that ends again and again, once for as long as it does.
+    pub(super) fn log_if_unstable(&mut self, now: Duration) {
+        let problem = self.watch.problem(now).filter(|problem| problem.reason == "ConnectionUnstable");
+        if let Some(problem) = &problem
+            && !self.has_logged_unstable
+        {
+            log::warn!("{}", problem.message);
+        }
+        self.has_logged_unstable = problem.is_some();
     }
 
     /// Remembers a message that is sent, if the remote broker will send it back.
@@ -170,7 +191,8 @@ impl Link {
     }
 }
 
-fn watch(bridge: &Bridge) -> ConnectionWatch {
+/// `own_id` is `None` for a bridge whose client ID is its name.
+fn watch(bridge: &Bridge, own_id: Option<&str>) -> ConnectionWatch {
     let addresses: Vec<_> = bridge.addresses.iter().map(|(host, port)| format!("{host}:{port}")).collect();
     let peer = format!("the remote broker of bridge {} at {}", bridge.name, addresses.join(" or "));
     let mut watch = ConnectionWatch::new(peer, "check the network, and the bridge's address");
@@ -178,10 +200,14 @@ fn watch(bridge: &Bridge) -> ConnectionWatch {
     if bridge.tls.is_on() {
         watch.if_refused += ", and for TLS bridge_cafile, bridge_certfile and bridge_insecure";
     }
-    watch.if_unstable = format!(
-        "check that no other client has its remote_clientid {:?}, and that its lines `topic` are permitted there",
-        bridge.remote_id()
-    );
+    watch.if_unstable = match own_id {
+        Some(id) => format!("check that no other client has its remote_clientid {id:?}"),
+        None => format!(
+            "every site with this file may have its client ID {:?}, so remote_clientid is needed: give each site its own",
+            bridge.name
+        ),
+    };
+    watch.if_unstable += "; also check that its lines `topic` are permitted there";
     watch
 }
 
@@ -196,13 +222,15 @@ pub fn fingerprint(packet: &Publish<'_>) -> u64 {
     hasher.finish()
 }
 
-pub fn connect_packet(bridge: &Bridge, max_packet_bytes: usize) -> io::Result<Packet> {
+pub fn connect_packet(bridge: &Bridge, client_id: &str, max_packet_bytes: usize) -> io::Result<Packet> {
     let login = bridge.user.clone().map(|user| (user, bridge.password.clone().unwrap_or_default()));
-    let will =
-        wire::Message { retain: bridge.outgoing_retain, ..wire::Message::new(bridge.state_topic(), "0") };
+    let will = wire::Message {
+        retain: bridge.outgoing_retain,
+        ..wire::Message::new(bridge.state_topic(client_id), "0")
+    };
     let packet = Packet::connect(&Connect {
         version: bridge.version,
-        client_id: bridge.remote_id(),
+        client_id,
         login: login.as_ref(),
         will: bridge.notifies_remotely().then_some(&will),
         keep_alive: bridge.keep_alive,

@@ -7,6 +7,7 @@
 //! subscribers. All sessions and bridges read that one log.
 
 mod bridge;
+mod client_id;
 mod connect;
 mod connection;
 mod deliver;

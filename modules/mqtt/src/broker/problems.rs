@@ -103,7 +103,11 @@ impl Broker {
         let mut all: Vec<_> = self.incidents.recent.values().map(|(problem, _)| problem.clone()).collect();
         all.extend(self.storage_problem());
         for index in 0..self.bridges.len() {
+            let count = all.len();
             self.add_bridge_problems(index, &mut all);
+            // Any other problem of the bridge explains its backlog.
+            let is_sound = all.len() == count;
+            all.extend(self.lag_problem(index, is_sound));
         }
         all
     }
@@ -182,6 +186,23 @@ impl Broker {
         } else {
             "mount a volume at persistence_location, without which sampan_log_size cannot be reached"
         }
+    }
+
+    fn lag_problem(&mut self, index: usize, is_sound: bool) -> Option<Problem> {
+        let link = self.bridges.get_mut(index)?;
+        let is_flowing = is_sound && link.connection.is_some();
+        let waiting = if is_flowing { self.log.backlog(link.session).messages } else { 0 };
+        let acknowledged = link.sender.acknowledged;
+        link.lag.observe(acknowledged, acknowledged + waiting, self.state.now);
+        if !link.lag.is_behind(self.state.now) {
+            return None;
+        }
+        let message = format!(
+            "messages wait for more than two minutes although bridge {} is connected; if that lasts, send fewer, or \
+             raise max_inflight_messages",
+            self.config.bridges.get(index)?.name
+        );
+        Some(Problem::new("FallingBehind", Cause::Peer, message))
     }
 
     fn add_bridge_problems(&self, index: usize, all: &mut Vec<Problem>) {

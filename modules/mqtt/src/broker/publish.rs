@@ -16,7 +16,7 @@ use crate::message::{Message, QueueId, Target};
 use crate::store::Record;
 
 /// The most unacknowledged messages of a client of MQTT 5.
-pub const RECEIVE_MAXIMUM: u16 = 128;
+pub const RECEIVE_MAXIMUM: u16 = 256;
 /// The most messages of QoS 2 without PUBREL of a client of MQTT 3.1.1, which cannot be told a limit.
 const MAX_RECEIPTS: usize = 1024;
 /// The most bytes of a connection's messages that wait for room in the log, beyond the first message.

@@ -9,7 +9,7 @@ use super::connection::{Phase, Role};
 use super::link::Link;
 use super::queue::Source;
 use super::state::{FOR_EVER, State, bridge_session_name};
-use super::{Broker, Ending};
+use super::{Broker, Ending, client_id};
 use crate::access::Access;
 use crate::config::{Bridge, Config};
 use crate::memory::Memory;
@@ -23,6 +23,8 @@ const SEQUENCE_GAP: u64 = 1 << 36;
 pub struct Resources {
     pub disk: Box<dyn Disk>,
     pub lifetime: Lifetime,
+    /// Whether the next pod may find the log.
+    pub outlives_pod: bool,
     pub log_bytes: u64,
     pub memory_bytes: u64,
     pub random: [u64; 3],
@@ -31,7 +33,8 @@ pub struct Resources {
 impl Broker {
     /// `access` has the rules of each listener. The time begins at zero.
     pub fn start(config: Config, access: Vec<Access>, resources: Resources) -> io::Result<Self> {
-        let Resources { disk, lifetime, log_bytes, memory_bytes, random: [random, mark, salt] } = resources;
+        let Resources { disk, lifetime, outlives_pod, log_bytes, memory_bytes, random: [random, mark, salt] } =
+            resources;
         let mut state = State::new(Memory::new(memory_bytes));
         let log = Log::open(disk, lifetime, log_bytes, [mark, salt], &mut |record| state.replay(record))?;
         let possible = state.memory.packet_bytes.min((log_bytes / 4).try_into().unwrap_or(usize::MAX));
@@ -42,7 +45,7 @@ impl Broker {
         }
         let mut broker = Self {
             max_packet_bytes: config.max_packet_bytes.map_or(possible, |wanted| wanted.min(possible)),
-            bridges: config.bridges.iter().map(Link::new).collect(),
+            bridges: Vec::new(),
             config,
             access,
             state,
@@ -64,21 +67,33 @@ impl Broker {
             traffic: Default::default(),
             incidents: Default::default(),
         };
-        broker.restore()?;
+        let new_bridges = broker.add_bridges(outlives_pod.then_some(broker.log.salt()));
+        broker.restore(&new_bridges)?;
         broker.restore_changes();
         Ok(broker)
     }
 
-    fn restore(&mut self) -> io::Result<()> {
-        let (state, mut new_bridges) = (&mut self.state, Vec::new());
+    /// Gives each bridge its session and its link. Returns the sessions that the log does not have yet.
+    fn add_bridges(&mut self, salt: Option<u64>) -> Vec<QueueId> {
+        let mut new_bridges = Vec::new();
         for bridge in &self.config.bridges {
             let name = bridge_session_name(&bridge.name);
-            new_bridges.extend(Some(QueueId::of(&name)).filter(|id| !state.sessions.contains_key(id)));
-            state.put_session(
-                &SessionRecord { name: &name, user: None, port: 0, expiry: FOR_EVER, away: 0 },
-                0,
-            );
+            let id = QueueId::of(&name);
+            let stored = self.state.sessions.get(&id);
+            if stored.is_none() {
+                new_bridges.push(id);
+            }
+            let generated = client_id::generated(&bridge.name, stored, salt);
+            let user = generated.as_deref();
+            self.state
+                .put_session(&SessionRecord { name: &name, user, port: 0, expiry: FOR_EVER, away: 0 }, 0);
+            self.bridges.push(Link::new(bridge, generated));
         }
+        new_bridges
+    }
+
+    fn restore(&mut self, new_bridges: &[QueueId]) -> io::Result<()> {
+        let state = &mut self.state;
         state.queues.retain(|id, queue| state.sessions.contains_key(id) || !queue.members.is_empty());
         let mut found = Vec::new();
         let last = self

@@ -39,7 +39,8 @@ pub struct State {
 
 pub struct Session {
     pub name: String,
-    /// The proved name of its last user, and the port of the listener whose ACL applies.
+    /// The proved name of its last user, and the port of the listener whose ACL applies. A bridge has its generated
+    /// client ID in place of a user.
     pub user: Option<String>,
     pub port: u16,
     /// The seconds for which it outlives its connection. It is in the log unless this is 0.

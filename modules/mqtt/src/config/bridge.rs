@@ -138,14 +138,15 @@ impl Bridge {
         }
     }
 
-    /// The client ID on the remote broker. It has no host name as in Mosquitto, because that changes with each pod.
-    pub fn remote_id(&self) -> &str {
-        self.client_id.as_deref().unwrap_or(&self.name)
+    /// The topic of the notifications for a client ID.
+    pub fn state_topic(&self, client_id: &str) -> String {
+        let default = || format!("$SYS/broker/connection/{client_id}/state");
+        self.notification_topic.clone().unwrap_or_else(default)
     }
 
-    pub fn state_topic(&self) -> String {
-        let default = || format!("$SYS/broker/connection/{}/state", self.remote_id());
-        self.notification_topic.clone().unwrap_or_else(default)
+    /// Their topic at this broker. It has no generated ID, so that a subscriber can name it.
+    pub fn local_state_topic(&self) -> String {
+        self.state_topic(self.client_id.as_ref().unwrap_or(&self.name))
     }
 
     /// Whether a local topic, or one of a filter, is both sent and received.
@@ -166,6 +167,7 @@ impl Bridge {
     pub(super) fn option(&mut self, name: &str, value: &str) -> Parsed<Outcome> {
         match name {
             "address" | "addresses" => {
+                text::check(value)?;
                 self.addresses = words(value).iter().map(|word| address(word)).collect::<Parsed<_>>()?
             }
             "topic" => self.add_topic(value)?,
@@ -245,6 +247,7 @@ impl Bridge {
 
     /// `PATTERN [out|in|both [QOS [LOCAL-PREFIX REMOTE-PREFIX]]]`
     fn add_topic(&mut self, value: &str) -> Parsed<()> {
+        text::check(value)?;
         let words = words(value);
         let word = |index: usize, default| words.get(index).copied().unwrap_or(default);
         if words.is_empty() || words.len() > 5 {
@@ -283,7 +286,7 @@ impl Bridge {
             "TLS needs bridge_cafile, or bridge_tls_use_os_certs true"
         } else if self.password.is_some() && self.user.is_none() {
             "remote_password needs remote_username"
-        } else if self.notifications != Notifications::Off && !topic::is_name(&self.state_topic()) {
+        } else if self.notifications != Notifications::Off && !topic::is_name(&self.local_state_topic()) {
             "the topic of its notifications has a wildcard"
         } else {
             return Ok(());

@@ -77,6 +77,9 @@ impl Parser {
             }
         }
         for (number, line) in text::lines(content) {
+            // Whether `#` begins a comment depends on the option, so those that take the whole value check the rest.
+            let before_comment = line.split_once('#').map_or(line, |(before, _)| before);
+            text::check(before_comment).map_err(|why| format!("{file}:{number}: {why}"))?;
             let (name, value) = text::first_word(line);
             let located = |why: &str| format!("{file}:{number}: {name}: {why}");
             let outcome =
@@ -218,7 +221,7 @@ impl Parser {
                     "invalid value {value:?}: expected a prefix of topics without +, # or $"
                 ));
             }
-            "mount_point" => value.clone_into(&mut listener.mount_point),
+            "mount_point" => listener.mount_point = values::string(value)?,
             "socket_domain" if listener.addresses.is_empty() => {
                 listener.addresses =
                     values::addresses(choice(value, &[("ipv4", "0.0.0.0"), ("ipv6", "::")])?)?;

@@ -9,6 +9,7 @@ use sampan_mqtt_wire::Qos;
 pub type Parsed<T> = Result<T, String>;
 
 fn invalid(value: &str, expected: &str) -> String {
+    let value = value.replace(crate::text::INVALID, "\u{fffd}");
     format!("invalid value {value:?}: expected {expected}")
 }
 
@@ -85,7 +86,9 @@ pub fn seconds(value: &str) -> Parsed<Duration> {
     Ok(Duration::from_secs(number::<u32>(value)?.into()))
 }
 
+/// The whole value, in which `#` begins no comment.
 pub fn string(value: &str) -> Parsed<String> {
+    crate::text::check(value)?;
     if value.is_empty() { Err("the value is missing".to_owned()) } else { Ok(value.to_owned()) }
 }
 

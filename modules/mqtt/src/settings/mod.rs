@@ -8,10 +8,10 @@ mod source;
 mod tests;
 mod tls;
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-use sampan_guest::mirrored;
+use sampan_files::{Backup, Policy};
 use sampan_guest::problems::{Cause, Problem};
 
 pub use self::source::Source;
@@ -23,6 +23,9 @@ use crate::files::{Contents, Files, Watch};
 /// The name of the copy in the data directory.
 const COPY: &str = "last-valid";
 const CONFIGURATION: &str = "configuration";
+/// Each attempt to write the copy may wear the flash of a full volume. The number of its files has no limit.
+const BACKUP: Policy =
+    Policy { subject: CONFIGURATION, retry_pause: Duration::from_mins(5), max_bytes: u64::MAX };
 
 pub struct Settings {
     pub config: Config,
@@ -52,11 +55,11 @@ pub type Check = fn(&Config) -> Result<(), String>;
 pub struct Loader {
     source: Source,
     check: Check,
-    /// Where the last valid certificates are put while they are in use.
+    /// The temporary directory, where the last valid certificates are put while they are in use.
     scratch: PathBuf,
     last_valid: Contents,
-    /// The directory whose copy has `last_valid`.
-    stored_in: Option<PathBuf>,
+    /// The copy of `last_valid`.
+    backup: Option<Backup>,
     watch: Watch,
 }
 
@@ -108,16 +111,18 @@ impl Loader {
             check,
             scratch,
             last_valid: Contents::default(),
-            stored_in: None,
+            backup: None,
             watch: Watch::default(),
         };
         let named = loader.source.persistence_location();
         for directory in [&named].into_iter().chain(directories) {
-            if let Ok(Some(bytes)) = mirrored::read(&directory.join(COPY))
-                && let Some(contents) = Contents::decode(&bytes)
+            let mut backup = Backup::new(directory.join(COPY), BACKUP);
+            // A script on the same volume has a directory of that name.
+            if !backup.path.is_dir()
+                && let Some(contents) = backup.read(|bytes| Contents::decode(&bytes), Instant::now())
             {
                 loader.last_valid = contents;
-                loader.stored_in = Some(directory.clone());
+                loader.backup = Some(backup);
                 break;
             }
         }
@@ -156,23 +161,32 @@ impl Loader {
         Ok(settings)
     }
 
-    /// Makes files the last valid ones, once they are in use. [`Loader::store`] must follow.
-    pub fn adopt(&mut self, contents: Contents) {
+    /// Makes files the last valid ones, once they are in use, and keeps their copy in a directory.
+    pub fn adopt(&mut self, contents: Contents, directory: &Path, now: Instant) {
         self.last_valid = contents;
+        let former = self.backup.replace(Backup::new(directory.join(COPY), BACKUP));
+        self.store(now);
+        if let Some(former) = former.filter(|former| former.path != directory.join(COPY)) {
+            former.remove();
+        }
     }
 
-    /// Writes the copy of the last valid files. A copy that is out of date is removed, since it may give more access.
-    pub fn store(&mut self, directory: &Path) -> io::Result<()> {
-        let written = mirrored::write(&directory.join(COPY), &self.last_valid.encode());
-        if written.is_err() {
-            remove_copy(directory);
+    /// Writes a missing copy if that is due, and returns the problem while it is still missing.
+    pub fn check_copy(&mut self, now: Instant) -> Option<Problem> {
+        if self.backup.as_ref()?.is_retry_due(now) {
+            self.store(now);
         }
-        if let Some(former) = self.stored_in.replace(directory.to_owned())
-            && former != directory
+        // Without a volume there is nothing to lose: the copy would not outlive the pod anyway.
+        self.backup.as_ref().filter(|backup| backup.path.parent() != Some(&self.scratch))?.write_problem()
+    }
+
+    /// A copy that is out of date is removed, since it may give more access.
+    fn store(&mut self, now: Instant) {
+        if let Some(backup) = &mut self.backup
+            && !backup.write(&self.last_valid.encode(), now)
         {
-            remove_copy(&former);
+            backup.remove();
         }
-        written
     }
 
     fn assemble(&mut self, files: Files, demand: Demand) -> Result<Settings, String> {
@@ -313,10 +327,4 @@ impl Loader {
 fn admits_somebody(listener: &Listener, access: &Access) -> bool {
     let has_users = access.passwords.as_ref().is_some_and(|passwords| !passwords.is_empty());
     has_users || access.allow_anonymous || listener.tls.use_identity_as_username
-}
-
-fn remove_copy(directory: &Path) {
-    let file = directory.join(COPY);
-    _ = std::fs::remove_file(file.with_added_extension("copy"));
-    _ = std::fs::remove_file(file);
 }

@@ -29,6 +29,11 @@ impl Site {
         std::fs::write(self.path(name), content).unwrap();
     }
 
+    fn append(&self, name: &str, bytes: &[u8]) {
+        let former = std::fs::read(self.path(name)).unwrap();
+        std::fs::write(self.path(name), [&former, &b"\n"[..], bytes].concat()).unwrap();
+    }
+
     fn configure(&self, more: &str) {
         let text =
             format!("listener 1\npassword_file @/passwords\nacl_file @/acl\ninclude_dir @/more\n{more}");
@@ -44,10 +49,13 @@ impl Site {
     fn start(&self) -> Result<Settings, String> {
         let mut loader = self.loader();
         let settings = loader.load()?;
-        loader.adopt(settings.contents.clone());
-        loader.store(self.directory.path()).unwrap();
+        loader.adopt(settings.contents.clone(), self.directory.path(), Instant::now());
         Ok(settings)
     }
+}
+
+fn remove_copy(directory: &Path) {
+    Backup::new(directory.join(COPY), BACKUP).remove();
 }
 
 fn admits(settings: &Settings, user: &str, password: &str) -> bool {
@@ -132,7 +140,7 @@ fn a_file_that_a_refused_edit_names_is_watched() {
 fn the_copy_is_found_in_a_directory_that_is_named_after_the_mistake() {
     let site = Site::new();
     let mut loader = site.loader();
-    loader.store(&site.path("more")).unwrap();
+    loader.adopt(loader.last_valid.clone(), &site.path("more"), Instant::now());
     site.configure("max_queued_messages 1OOO");
     assert!(site.loader().load().is_err(), "the copy has moved");
     site.configure("max_queued_messages 1OOO\npersistence_location @/more");
@@ -221,4 +229,70 @@ fn a_misspelt_line_refuses_an_edit_but_stops_no_broker_that_has_had_it() {
         mistake(&site).message.contains("topic is missing; ")
             && mistake(&site).message.contains("m.conf:7: topci")
     );
+}
+
+#[test]
+fn comments_may_have_any_bytes() {
+    let site = Site::new();
+    for name in ["m.conf", "more/a.conf", "passwords", "acl"] {
+        site.append(name, b"# Z\xe4hler \0\xff\xc3");
+    }
+    site.append("m.conf", b"max_inflight_messages 3 # Z\xe4hler");
+    let settings = site.start().unwrap();
+    assert_eq!(causes(&settings), []);
+    assert_eq!(settings.config.max_in_flight, 3);
+}
+
+#[test]
+fn an_invalid_byte_outside_of_a_comment_is_reported_with_its_line_and_changes_no_value() {
+    for (name, line, place) in [
+        ("m.conf", &b"auto_id_prefix Z\xe4hler"[..], "m.conf:6: "),
+        ("m.conf", b"auto_id_prefix a #\xe4", "m.conf:6: "),
+        ("m.conf", b"connection c\naddress h #\xe4\ntopic a", "m.conf:7: "),
+        ("m.conf", b"connection c\naddress h\ntopic # out 1 \xe4/ b/", "m.conf:8: "),
+        ("more/a.conf", b"z\xe4hler 1", "a.conf:2: "),
+        ("acl", b"topic deny z\xe4hler/#", "acl:2: "),
+        ("passwords", b"j\xfcrgen:$6$", "passwords:5: "),
+    ] {
+        let site = Site::new();
+        let valid = site.start().unwrap();
+        site.append(name, line);
+        let settings = site.start().unwrap();
+        assert!(settings.config == valid.config && settings.access == valid.access, "{place}");
+        let message = settings.report.problems().next().unwrap().message;
+        assert!(message.contains(place) && message.contains("invalid byte"), "{message}");
+    }
+}
+
+#[test]
+fn passwords_in_utf_16_without_a_byte_order_mark_lock_nobody_out() {
+    let site = Site::new();
+    site.write("passwords", &PASSWORDS.chars().flat_map(|character| [character, '\0']).collect::<String>());
+    let settings = site.start().unwrap();
+    assert!(admits(&settings, "new", "secret"));
+    assert!(settings.report.errors[0].contains("passwords:1: the line has an invalid byte"));
+}
+
+#[test]
+fn a_copy_that_cannot_be_written_is_tried_again_only_after_a_pause() {
+    let site = Site::new();
+    let mut loader = site.loader();
+    let start = Instant::now();
+    site.write("data", "no directory");
+    loader.adopt(Contents::default(), &site.path("data"), start);
+    std::fs::remove_file(site.path("data")).unwrap();
+    assert_eq!(loader.check_copy(start + Duration::from_secs(10)).unwrap().reason, "StorageFull");
+    assert_eq!(loader.check_copy(start + BACKUP.retry_pause), None);
+    assert!(site.path("data/last-valid").exists());
+}
+
+#[test]
+fn the_copy_of_version_0_6_is_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let copy = b"\x1b\0\0\0configuration\n/missing.conf\x1f\0\0\0listener 6\nallow_anonymous true";
+    std::fs::write(directory.path().join("last-valid"), copy).unwrap();
+    let source = Source::from_arguments(&["-c".into(), "/missing.conf".into()]).unwrap();
+    let mut loader =
+        Loader::new(source, |_| Ok(()), directory.path().join("scratch"), &[directory.path().into()]);
+    assert_eq!(loader.load().unwrap().config.listeners[0].port, 6);
 }

@@ -91,5 +91,6 @@ pub fn resources(config: &Config) -> Result<Resources, String> {
         memory_bytes >> 20
     );
     let random = [(); 3].map(|()| wasip2::random::random::get_random_u64());
-    Ok(Resources { disk: Box::new(disk), lifetime, log_bytes, memory_bytes, random })
+    let outlives_pod = lifetime == Lifetime::Persistent && !is_in_memory;
+    Ok(Resources { disk: Box::new(disk), lifetime, outlives_pod, log_bytes, memory_bytes, random })
 }

@@ -5,25 +5,23 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-use sampan_guest::net::{Connecting, Pollable, TlsSession};
+use sampan_files::CHECK_INTERVAL;
+use sampan_guest::net::{self, Connecting, Pollable, TlsSession};
 use sampan_guest::shutdown;
 use wasip2::clocks::{monotonic_clock, wall_clock};
 
 use super::edits::Edits;
-use super::scrape::Scrape;
+use super::scrape::Scrapes;
 use super::socket::{Listener, MAX_WRITE_BYTES, Socket};
 use crate::broker::{Broker, ConnectionId, Dial, Losses};
 use crate::config::{Config, Protocol};
 use crate::settings::{BridgeTls, ListenerTls, Settings};
 use crate::websocket::WebSocket;
 
-/// How often files and problems are looked at.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for each address of a host but the last.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(8);
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const ACCEPTS_PER_ROUND: usize = 32;
-const MAX_SCRAPES: usize = 4;
 /// A closed connection is read for a while. Otherwise the peer's next bytes would reset it, and might cost it the reason.
 const LINGER: Duration = Duration::from_secs(2);
 const MAX_LINGERING: usize = 4;
@@ -42,15 +40,15 @@ pub enum Stop {
 pub struct Server {
     config: Config,
     broker: Broker,
-    /// The index of each listener in the configuration; `None` for that of the metrics.
-    listeners: Vec<(Listener, Option<usize>)>,
+    /// The index of each listener in the configuration.
+    listeners: Vec<(Listener, usize)>,
     listener_tls: Vec<Option<ListenerTls>>,
     bridge_tls: Vec<Option<BridgeTls>>,
     sockets: BTreeMap<ConnectionId, Socket>,
     connecting: BTreeMap<ConnectionId, (Connecting, Option<TlsSession>)>,
     /// The attempts to reach the first addresses of bridges that use another, by the index of the bridge.
     probes: BTreeMap<usize, Connecting>,
-    scrapes: VecDeque<Scrape>,
+    scrapes: Scrapes,
     lingering: VecDeque<(Socket, Duration)>,
     /// Closed connections that cannot be dropped yet without waiting.
     flushing: Vec<Socket>,
@@ -78,11 +76,11 @@ enum Event {
 }
 
 /// Listens on the addresses, or on all. One of several may be of a family that the pod lacks.
-fn listen(port: u16, addresses: &[IpAddr]) -> Result<Vec<Listener>, String> {
+fn listen(port: u16, addresses: &[IpAddr]) -> Result<Vec<net::Listener>, String> {
     let all = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     let (mut bound, mut failure) = (Vec::new(), None);
     for address in if addresses.is_empty() { &all } else { addresses } {
-        match Listener::bind((*address, port).into()) {
+        match net::Listener::bind((*address, port).into()) {
             Ok(listener) => bound.push(listener),
             Err(error) => {
                 let report = format!("failed to listen on port {port} of {address}: {error}");
@@ -100,15 +98,12 @@ impl Server {
     pub fn start(settings: Settings, edits: &mut Edits) -> Result<Self, String> {
         let Settings { config, access, listeners: listener_tls, bridges: bridge_tls, report, contents } =
             settings;
-        let ports = config
-            .listeners
-            .iter()
-            .enumerate()
-            .map(|(index, one)| (one.port, &one.addresses[..], Some(index)));
         let mut listeners = Vec::new();
-        for (port, addresses, index) in ports.chain(config.metrics_port.map(|port| (port, &[][..], None))) {
-            listeners.extend(listen(port, addresses)?.into_iter().map(|listener| (listener, index)));
+        for (index, listener) in config.listeners.iter().enumerate() {
+            let sockets = listen(listener.port, &listener.addresses)?;
+            listeners.extend(sockets.into_iter().map(|socket| (Listener::new(socket), index)));
         }
+        let metrics = config.metrics_port.map(|port| listen(port, &[])).transpose()?;
         let broker = Broker::start(config.clone(), access, super::container::resources(&config)?);
         let mut broker = broker.map_err(|error| format!("failed to open the log's directory: {error}"))?;
         broker.inherit(std::mem::take(&mut edits.losses));
@@ -125,7 +120,7 @@ impl Server {
             probes: BTreeMap::new(),
             sockets: BTreeMap::new(),
             connecting: BTreeMap::new(),
-            scrapes: VecDeque::new(),
+            scrapes: Scrapes::new(metrics.unwrap_or_default()),
             lingering: VecDeque::new(),
             flushing: Vec::new(),
             shutdown: shutdown::subscribe(),
@@ -161,9 +156,7 @@ impl Server {
                         self.sockets.get_mut(&id).into_iter().for_each(|socket| socket.is_stalled = false)
                     }
                     Event::Connecting => {}
-                    Event::Scrape => {
-                        self.scrapes.retain_mut(|scrape| scrape.advance(|| self.broker.metrics()).is_some())
-                    }
+                    Event::Scrape => self.scrapes.turn(&self.broker, self.now),
                 }
             }
             self.broker.step();
@@ -175,6 +168,7 @@ impl Server {
             let has_output = self.write();
             if is_checking {
                 self.checked_at = self.now;
+                self.scrapes.turn(&self.broker, self.now);
                 edits.report(self.broker.problems(), Instant::now());
             }
             events = self.wait(has_output);
@@ -217,7 +211,7 @@ impl Server {
 
     fn accept(&mut self, index: usize) {
         for _ in 0..ACCEPTS_PER_ROUND {
-            let Some((listener, settings)) = self.listeners.get(index) else { return };
+            let Some(&(ref listener, settings)) = self.listeners.get(index) else { return };
             let (mut socket, peer) = match listener.accept() {
                 Ok(Some(accepted)) => accepted,
                 Ok(None) => return,
@@ -226,11 +220,6 @@ impl Server {
                     self.accept_at = self.now + ACCEPT_PAUSE;
                     return;
                 }
-            };
-            let Some(settings) = *settings else {
-                self.scrapes.drain(..usize::from(self.scrapes.len() >= MAX_SCRAPES));
-                self.scrapes.push_back(Scrape::new(socket));
-                continue;
             };
             let Some(id) = self.broker.accept(settings, peer) else { continue };
             if self.config.listeners.get(settings).is_some_and(|own| own.protocol == Protocol::WebSocket) {
@@ -384,10 +373,7 @@ impl Server {
         let listeners =
             self.listeners.iter().enumerate().filter(|_| is_accepting && self.flushing.len() < MAX_FLUSHING);
         all.extend(listeners.map(|(index, (listener, _))| (&listener.ready, Event::Listener(index))));
-        let scrapes = self.scrapes.iter().map(|scrape| &scrape.socket);
-        all.extend(scrapes.map(|socket| {
-            (if socket.is_stalled { &socket.writable } else { &socket.readable }, Event::Scrape)
-        }));
+        all.extend(self.scrapes.events.iter().map(|pollable| (pollable, Event::Scrape)));
         all.extend(self.lingering.iter().map(|(socket, _)| (&socket.readable, Event::Lingering)));
         all.extend(self.flushing.iter().map(|socket| (&socket.writable, Event::Flushed)));
         let (pollables, events): (Vec<_>, Vec<_>) = all.into_iter().unzip();

@@ -46,9 +46,8 @@ fn stream_failure(error: StreamError) -> Option<io::Error> {
 }
 
 impl Listener {
-    pub fn bind(address: SocketAddr) -> io::Result<Self> {
-        let socket = net::Listener::bind(address)?;
-        Ok(Self { ready: socket.subscribe(), socket })
+    pub fn new(socket: net::Listener) -> Self {
+        Self { ready: socket.subscribe(), socket }
     }
 
     /// A new connection and its peer's address, if one waits.

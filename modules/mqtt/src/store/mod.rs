@@ -173,6 +173,11 @@ impl Log {
         self.lifetime == Lifetime::Persistent
     }
 
+    /// The random number that this log has had since its creation. Clients must not learn it.
+    pub fn salt(&self) -> u64 {
+        self.reader.salt()
+    }
+
     pub fn max_bytes(&self) -> u64 {
         self.max_bytes
     }

@@ -3,6 +3,8 @@
 //! Payloads stream through in both directions, so a frame of any size needs no buffer, and the broker's limit on packets is
 //! the only one. Clients may cut their frames anywhere; each of the broker's packets is one frame, as in Mosquitto.
 
+#[cfg(test)]
+mod fuzz;
 mod handshake;
 #[cfg(test)]
 mod tests;

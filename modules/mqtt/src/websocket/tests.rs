@@ -3,10 +3,10 @@
 use super::*;
 
 /// The example of RFC 6455.
-const REQUEST: &str = "GET /mqtt HTTP/1.1\r\nHost: a\r\nupgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
+pub const REQUEST: &str = "GET /mqtt HTTP/1.1\r\nHost: a\r\nupgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: chat, mqtt\r\nSec-WebSocket-Version: 13\r\n\r\n";
 
-fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
+pub fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mask = [1, 2, 3, 4];
     let mut bytes = Vec::new();
     put_header(&mut bytes, 0, payload.len());
@@ -17,13 +17,13 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn output(socket: &mut WebSocket) -> Vec<u8> {
+pub fn output(socket: &mut WebSocket) -> Vec<u8> {
     let mut bytes = Vec::new();
     socket.send(&[], WRITE_BYTES, &mut bytes);
     bytes
 }
 
-fn open() -> WebSocket {
+pub fn open() -> WebSocket {
     let mut socket = WebSocket::default();
     socket.receive(REQUEST.as_bytes());
     output(&mut socket);

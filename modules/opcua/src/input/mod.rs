@@ -1,8 +1,11 @@
 //! The task of one input: it keeps a session with its server, and leaves readings, results and its health in a mailbox.
 
 mod discover;
+mod instants;
+mod item;
 mod listen;
 mod poll;
+mod quiet;
 mod write;
 
 use std::cell::RefCell;
@@ -18,10 +21,13 @@ use sampan_guest::mqtt::Message;
 use sampan_guest::problems::{Cause, ConnectionWatch, Problem};
 use sampan_telegraf::command::{Outcome, Status};
 use sampan_telegraf::health::{Health, State};
+use sampan_telegraf::requests::Requests;
 use sampan_telegraf::{Now, Timestamps};
 
+use self::instants::Instants;
+use self::listen::Listener;
 pub use self::write::Write;
-use crate::map::{Acquisition, Input, Node};
+use crate::map::{Acquisition, Input, Node, Timestamp};
 use crate::pki::Store;
 use crate::reading::{self, Converted};
 use crate::ua::{Client, Error, Result, Sample, Session, Socket};
@@ -33,6 +39,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(30);
 /// After a session that has lasted this long, the pauses begin again.
 const STABLE: Duration = Duration::from_secs(10);
+/// For how long a loss on the server stays a problem.
+const LOSS_SHOWN: Duration = Duration::from_hours(1);
 
 pub struct Task {
     pub input: Rc<Input>,
@@ -45,10 +53,13 @@ pub struct Task {
 /// What a task and the loop tell each other.
 pub struct Mailbox {
     pub messages: Vec<Message>,
+    /// The responses to a request to read.
+    pub current: Vec<Message>,
+    pub requests: Requests,
     pub results: Vec<Outcome>,
     pub writes: VecDeque<Write>,
     /// The result of the write in progress, were it to end now.
-    current: Option<Outcome>,
+    writing: Option<Outcome>,
     pub health: Option<Health>,
     pub has_new_health: bool,
     pub is_connected: bool,
@@ -56,6 +67,8 @@ pub struct Mailbox {
     watch: ConnectionWatch,
     /// Why the last attempt to connect has failed.
     error: Option<Error>,
+    /// What the server has dropped last, with the cure, and when.
+    loss: Option<(&'static str, Instant)>,
 }
 
 /// What all tasks need for their messages.
@@ -64,6 +77,8 @@ pub struct Outlet {
     pub started: Instant,
     /// The whole topic of the readings.
     pub topic: String,
+    /// That of the responses to a request to read.
+    pub current_topic: String,
     pub timestamp_unit: Duration,
 }
 
@@ -73,6 +88,7 @@ struct Work<'a> {
     mailbox: &'a RefCell<Mailbox>,
     outlet: &'a Outlet,
     timestamps: Timestamps,
+    instants: Instants,
     /// The nodes that browsing has found.
     discovered: Vec<Node>,
     /// When to browse, as long as nothing was found.
@@ -98,7 +114,10 @@ impl Task {
             messages: Vec::new(),
             results: Vec::new(),
             writes: VecDeque::new(),
-            current: None,
+            writing: None,
+            current: Vec::new(),
+            requests: Requests::default(),
+            loss: None,
             health: None,
             has_new_health: false,
             is_connected: false,
@@ -141,6 +160,12 @@ impl Task {
         self.future.is_none()
     }
 
+    /// The problem of changes that the server has dropped.
+    pub fn loss(&self) -> Option<Problem> {
+        let (loss, _) = self.mailbox.borrow().loss.filter(|(_, time)| time.elapsed() < LOSS_SHOWN)?;
+        Some(Problem::new("MessagesDropped", Cause::Other, format!("{}: {loss}", self.input.topic)))
+    }
+
     /// A problem beyond the server's absence, which follows from the health.
     pub fn problem(&self, now: Duration) -> Option<Problem> {
         let mailbox = self.mailbox.borrow();
@@ -166,7 +191,7 @@ impl Mailbox {
     }
 
     fn finish_write(&mut self) {
-        self.results.extend(self.current.take());
+        self.results.extend(self.writing.take());
     }
 
     fn set_health(&mut self, health: Health) {
@@ -198,6 +223,8 @@ async fn run(
     outlet: Outlet,
 ) {
     let mut pause = FIRST_PAUSE;
+    let mut work = Work::new(&input, &mailbox, &outlet);
+    let mut listener = None;
     loop {
         if mailbox.borrow().is_stopping {
             return;
@@ -212,11 +239,25 @@ async fn run(
         match connected {
             Ok(mut session) => {
                 let began = Instant::now();
-                let ended = unless_stopped(&mailbox, work(&mut session, &input, &mailbox, &outlet)).await;
+                if session.is_resumed
+                    && let Some(listener) = &mut listener
+                {
+                    Listener::resume(listener);
+                } else {
+                    work.forget_session();
+                    listener = None;
+                }
+                let ended = unless_stopped(&mailbox, work.run(&mut session, &mut listener)).await;
+                let is_outage = matches!(&ended, Some(Err(error)) if error.is_outage());
                 if let Some(Err(error)) = ended {
                     mailbox.borrow_mut().fail(&input, error, outlet.started.elapsed());
                 }
-                client.close(session).await;
+                // The server goes on queueing changes and events for the subscription.
+                if is_outage && listener.as_ref().is_some_and(Listener::can_resume) {
+                    client.suspend(session);
+                } else {
+                    client.close(session).await;
+                }
                 if began.elapsed() >= STABLE {
                     pause = FIRST_PAUSE;
                 }
@@ -244,7 +285,7 @@ async fn unless_stopped<T>(mailbox: &RefCell<Mailbox>, future: impl Future<Outpu
     poll_fn(|context| {
         let output = future.as_mut().poll(context).map(Some);
         let mailbox = mailbox.borrow();
-        if output.is_pending() && mailbox.is_stopping && mailbox.current.is_none() {
+        if output.is_pending() && mailbox.is_stopping && mailbox.writing.is_none() {
             Poll::Ready(None)
         } else {
             output
@@ -253,39 +294,46 @@ async fn unless_stopped<T>(mailbox: &RefCell<Mailbox>, future: impl Future<Outpu
     .await
 }
 
-/// Gets values and carries out writes, until the session fails.
-async fn work(
-    session: &mut Session,
-    input: &Input,
-    mailbox: &RefCell<Mailbox>,
-    outlet: &Outlet,
-) -> Result<Infallible> {
-    let mut work = Work {
-        input,
-        mailbox,
-        outlet,
-        timestamps: Timestamps::new(outlet.timestamp_unit),
-        discovered: Vec::new(),
-        browse_at: Instant::now(),
-        errors: HashMap::new(),
-        has_new_errors: true,
-    };
-    work.timestamps.are_repeated = input.style.timestamp != crate::map::Timestamp::Gather;
-    session.prepare().await?;
-    {
-        let mut mailbox = mailbox.borrow_mut();
-        mailbox.is_connected = !mailbox.is_stopping;
-        mailbox.watch.connected(outlet.started.elapsed());
-        mailbox.error = None;
+impl<'a> Work<'a> {
+    fn new(input: &'a Input, mailbox: &'a RefCell<Mailbox>, outlet: &'a Outlet) -> Self {
+        let mut timestamps = Timestamps::new(outlet.timestamp_unit);
+        timestamps.are_repeated = input.style.timestamp != Timestamp::Gather;
+        Self {
+            input,
+            mailbox,
+            outlet,
+            timestamps,
+            instants: Instants::default(),
+            discovered: Vec::new(),
+            browse_at: Instant::now(),
+            errors: HashMap::new(),
+            has_new_errors: true,
+        }
     }
-    work.discover(session).await?;
-    match &input.acquisition {
-        Acquisition::Poll(polling) => work.poll(session, polling).await,
-        Acquisition::Listen(listening) => work.listen(session, listening).await,
-    }
-}
 
-impl Work<'_> {
+    /// The times that were given out stay, since a new session reads the same values again.
+    fn forget_session(&mut self) {
+        let instants = std::mem::take(&mut self.instants);
+        *self = Self { instants, ..Self::new(self.input, self.mailbox, self.outlet) };
+    }
+
+    /// Gets values and carries out writes, until the connection or the session fails.
+    async fn run(&mut self, session: &mut Session, listener: &mut Option<Listener>) -> Result<Infallible> {
+        session.prepare().await?;
+        {
+            let mut mailbox = self.mailbox.borrow_mut();
+            mailbox.is_connected = !mailbox.is_stopping;
+            mailbox.watch.connected(self.outlet.started.elapsed());
+            mailbox.error = None;
+        }
+        self.has_new_errors = true;
+        self.discover(session).await?;
+        match &self.input.acquisition {
+            Acquisition::Poll(polling) => self.poll(session, polling).await,
+            Acquisition::Listen(listening) => self.listen(session, listening, listener).await,
+        }
+    }
+
     fn node_count(&self) -> usize {
         self.input.nodes.len() + self.discovered.len()
     }
@@ -299,9 +347,27 @@ impl Work<'_> {
     }
 
     fn publish_sample(&mut self, index: usize, sample: &Sample) {
-        if let Some(node) = self.node(index) {
-            self.publish(Subject::Node(index), reading::of_sample(self.input, node, sample, self.now()));
+        let Some(converted) = self.convert(index, sample) else { return };
+        let time = converted.reading.as_ref().map(|reading| reading.unix);
+        self.publish(Subject::Node(index), converted);
+
+        let later = time.and_then(|time| self.instants.of_repetition(index, time, sample.status.is_good()));
+        if let Some((later, node)) = later.zip(self.node(index)) {
+            let mut repeated = reading::of_sample(self.input, node, sample, self.now());
+            repeated.reading.iter_mut().for_each(|reading| reading.unix = later);
+            self.publish(Subject::Node(index), repeated);
         }
+    }
+
+    fn convert(&mut self, index: usize, sample: &Sample) -> Option<Converted> {
+        let mut converted = reading::of_sample(self.input, self.node(index)?, sample, self.now());
+        if let Some(reading) = &mut converted.reading {
+            reading.unix = match self.input.style.timestamp {
+                Timestamp::Gather => self.instants.of_arrival(Subject::Node(index), reading.unix),
+                _ => self.instants.of_change(index, reading.unix, sample.digest()),
+            };
+        }
+        Some(converted)
     }
 
     fn publish(&mut self, subject: Subject, mut converted: Converted) {
@@ -363,8 +429,12 @@ mod tests {
         {
             let input =
                 load("[[inputs.opcua]]\nnodes = [{ name = 'a', id = 'i=1' }]").unwrap().inputs.remove(0);
-            let outlet =
-                Outlet { started: Instant::now(), topic: String::new(), timestamp_unit: Duration::ZERO };
+            let outlet = Outlet {
+                started: Instant::now(),
+                topic: String::new(),
+                current_topic: String::new(),
+                timestamp_unit: Duration::ZERO,
+            };
             let task = Task::start(input, outlet, Store::new("unused".as_ref()).into());
             for _ in 0..2 {
                 task.mailbox.borrow_mut().fail(&task.input, error.clone(), Duration::ZERO);

@@ -27,7 +27,7 @@ impl Work<'_> {
     /// Carries out the next command, and returns whether there was one.
     pub(super) async fn write_next(&self, session: &mut Session) -> Result<bool> {
         let Some(write) = self.mailbox.borrow_mut().writes.pop_front() else { return Ok(false) };
-        self.mailbox.borrow_mut().current = Some(write.outcome.clone());
+        self.mailbox.borrow_mut().writing = Some(write.outcome.clone());
         self.set_result(Status::Refused, Some("the node's type could not be read".into()));
         let written = self.write(session, &write).await;
         self.mailbox.borrow_mut().finish_write();
@@ -72,7 +72,7 @@ impl Work<'_> {
 
     async fn read_back(&self, session: &mut Session, id: &NodeId) -> Result<()> {
         let sample = session.read_one(id, AttributeId::Value).await?;
-        if let Some(outcome) = &mut self.mailbox.borrow_mut().current
+        if let Some(outcome) = &mut self.mailbox.borrow_mut().writing
             && sample.status.is_good()
         {
             outcome.value = value_json(&sample.value, &self.input.style.time_layout);
@@ -81,7 +81,7 @@ impl Work<'_> {
     }
 
     fn set_result(&self, status: Status, error: Option<String>) {
-        if let Some(outcome) = &mut self.mailbox.borrow_mut().current {
+        if let Some(outcome) = &mut self.mailbox.borrow_mut().writing {
             outcome.status = status;
             outcome.error = error;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use sampan_telegraf::config::{self, Budget, Files, Result, Section, Variables};
+use sampan_telegraf::config::{self, Budget, Files, Ignored, Result, Section, Variables};
 use sampan_telegraf::topic_level;
 
 use super::input::{self, Kind, Loader};
@@ -39,7 +39,8 @@ pub fn parse(
                 section.about(kind.plugin(), &format!("is one more than the limit of {MAX_INPUTS} inputs"))
             );
         }
-        let mut loader = Loader { defaults, budget, named, warnings: document.ignored() };
+        let Ignored { warnings, misplaced } = document.ignored_by_poller();
+        let mut loader = Loader { defaults, budget, named, warnings };
         let mut inputs = Vec::new();
         for (kind, section) in &sections {
             let input = input::read(section, *kind, &mut loader)?;
@@ -55,7 +56,7 @@ pub fn parse(
         }
         assign_topics(&mut inputs, &mut loader.warnings);
         check_writable(inputs.iter().zip(sections.iter().map(|(_, section)| section)))?;
-        Ok(Map { inputs, warnings: loader.warnings })
+        Ok(Map { inputs, warnings: loader.warnings, misplaced })
     })
 }
 

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
-use opcua_types::{DataChangeFilter, QualifiedName, StatusCode};
+use opcua_types::{DataChangeFilter, DataChangeTrigger, QualifiedName, StatusCode};
 use sampan_telegraf::Series;
 use sampan_telegraf::config::Filter;
 
@@ -24,6 +24,8 @@ use crate::ua::{Scope, Server};
 pub struct Map {
     pub inputs: Vec<Input>,
     pub warnings: Vec<String>,
+    /// The first processor or aggregator that belongs in the forwarder's configuration, with its line.
+    pub misplaced: Option<String>,
 }
 
 /// One section of the map. It has a session of its own.
@@ -103,6 +105,16 @@ pub struct Monitoring {
     pub queue_size: u32,
     pub discards_oldest: bool,
     pub filter: Option<DataChangeFilter>,
+}
+
+impl Monitoring {
+    /// Whether the server need not report each change of the value.
+    pub fn hides_changes(&self) -> bool {
+        let hides = |filter: &DataChangeFilter| {
+            filter.trigger == DataChangeTrigger::Status || filter.deadband_value > 0.0
+        };
+        self.filter.as_ref().is_some_and(hides)
+    }
 }
 
 /// The events of one node.

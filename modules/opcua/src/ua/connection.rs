@@ -2,6 +2,9 @@
 //!
 //! A call may be cancelled at any `await`, after which the connection is still usable.
 
+#[cfg(test)]
+mod fuzz;
+
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -201,7 +204,7 @@ impl Connection {
             self.handle(chunk)?;
         }
         if matches!(self.renewal, Renewal::Sent { deadline, .. } if Instant::now() >= deadline) {
-            return Err(Error::Broken("the server has not issued a security token in time".into()));
+            return Err(Error::Disconnected("the server has not issued a security token in time".into()));
         }
         Ok(())
     }

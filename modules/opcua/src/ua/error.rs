@@ -10,6 +10,8 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum Error {
     /// The connection cannot be used any more.
     Broken(String),
+    /// The connection has failed or ended, which may leave its session intact.
+    Disconnected(String),
     /// The server has ended the connection with this status and reason.
     Ended(StatusCode, String),
     /// A response exceeds the size that the server was told. The connection cannot be used any more.
@@ -37,6 +39,11 @@ impl Error {
         matches!(self, Self::Timeout | Self::Service(_))
     }
 
+    /// Whether the way to the server is at fault, and not the session or a message.
+    pub fn is_outage(&self) -> bool {
+        matches!(self, Self::Disconnected(_) | Self::Timeout)
+    }
+
     /// Whether a request for fewer nodes may succeed.
     pub(super) fn is_about_size(&self) -> bool {
         const STATUSES: [StatusCode; 5] = [
@@ -57,6 +64,7 @@ impl fmt::Display for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Broken(message)
+            | Self::Disconnected(message)
             | Self::Refused(message)
             | Self::Mismatch(message)
             | Self::CertificateChanged(message) => formatter.write_str(message),

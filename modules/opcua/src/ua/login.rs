@@ -1,7 +1,7 @@
 //! The way from an address to an active session: discovery, the check of the server's certificate, and the login.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use opcua_types::{
     ActivateSessionRequest, AnonymousIdentityToken, ApplicationDescription, ApplicationType, ByteString,
@@ -34,6 +34,8 @@ pub struct Client {
     unclosed: Option<Handle>,
     /// The endpoint of the last session, if its creation has passed all checks.
     confirmed: Option<Offer>,
+    /// The lifetime of the unclosed session and the end of its connection, if the next login is to go on with it.
+    suspended: Option<(Duration, Instant)>,
 }
 
 /// What it takes to activate a session.
@@ -51,7 +53,16 @@ pub struct Target {
 impl Client {
     /// `name` is that of the sessions, by which the server's operator can tell them apart.
     pub fn new(server: Server, name: String, socket: Rc<Socket>, store: Rc<Store>) -> Self {
-        Self { server, name, socket, store, batches: Rc::default(), unclosed: None, confirmed: None }
+        Self {
+            server,
+            name,
+            socket,
+            store,
+            batches: Rc::default(),
+            unclosed: None,
+            confirmed: None,
+            suspended: None,
+        }
     }
 
     pub async fn log_in(&mut self, target: &Target) -> Result<Session> {
@@ -60,9 +71,13 @@ impl Client {
 
     async fn start_session(&mut self, target: &Target) -> Result<Session> {
         // Closing takes a login, which must not go to an endpoint that only the unprotected discovery has named.
-        if self.unclosed.is_some() && self.confirmed.as_ref() == Some(&target.offer) {
-            self.close_former(target).await?;
+        if self.unclosed.is_some()
+            && self.confirmed.as_ref() == Some(&target.offer)
+            && let Some(session) = self.resume_or_close(target).await?
+        {
+            return Ok(session);
         }
+        self.suspended = None;
         let mut connection = self.open(target).await?;
         self.confirmed = None;
         let timeout = self.create(&mut connection, target).await?;
@@ -89,6 +104,11 @@ impl Client {
         self.close_on(&mut session.connection).await;
     }
 
+    /// Gives up a session's connection. The next login goes on with that session if the server still has it.
+    pub fn suspend(&mut self, session: Session) {
+        self.suspended = Some((session.lifetime, Instant::now()));
+    }
+
     async fn close_on(&mut self, connection: &mut Connection) {
         connection.timeout = CLOSE_TIMEOUT;
         let request = CloseSessionRequest { request_header: connection.header(), delete_subscriptions: true };
@@ -98,15 +118,29 @@ impl Client {
         }
     }
 
-    /// Closes the session whose connection was lost. Controllers allow few sessions, and keep each until its timeout.
-    async fn close_former(&mut self, target: &Target) -> Result<()> {
+    /// Takes up the session whose connection was lost, and closes it unless it is suspended. Controllers allow few sessions,
+    /// and keep each until its timeout.
+    async fn resume_or_close(&mut self, target: &Target) -> Result<Option<Session>> {
         let mut connection = self.open(target).await?;
         // A session belongs to its channel until it is activated on another. A restarted server does not know it.
-        if self.activate(&mut connection, target).await.is_ok() {
+        let activated = self.activate(&mut connection, target).await;
+        // The link may have failed again, while the session still has its queues.
+        let may_live = self.suspended.is_some_and(|(lifetime, since)| since.elapsed() < lifetime);
+        if may_live && activated == Err(Error::Timeout) {
+            return Err(Error::Timeout);
+        }
+        if activated.is_ok() {
+            if let Some((lifetime, _)) = self.suspended.take() {
+                log::info!("{}: resumed the session with {}", self.name, self.server.endpoint);
+                connection.timeout = self.server.request_timeout;
+                let mut session = Session::new(connection, self.batches.clone(), lifetime);
+                session.is_resumed = true;
+                return Ok(Some(session));
+            }
             self.close_on(&mut connection).await;
         }
         self.unclosed = None;
-        Ok(())
+        Ok(None)
     }
 
     /// Asks the server for its endpoints, chooses one, and checks its certificate.

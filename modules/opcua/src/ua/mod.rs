@@ -11,6 +11,7 @@ mod error;
 mod login;
 mod policy;
 mod reader;
+mod sequence;
 mod session;
 mod socket;
 mod subscription;

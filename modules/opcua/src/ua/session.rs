@@ -11,7 +11,7 @@ use opcua_types::{
 
 use super::connection::{Connection, Ticket};
 use super::reader::Reader;
-use super::{Content, Error, Result, Sample, Scalar};
+use super::{Content, Error, Result, Sample, Scalar, milliseconds};
 
 /// The most nodes of one request.
 const MAX_BATCH: usize = 500;
@@ -24,6 +24,12 @@ pub struct Session {
     pub(super) batches: Rc<Batches>,
     /// How often the server must get a request.
     pub(super) keep_alive: Duration,
+    /// For how long it lives without a request.
+    pub(super) lifetime: Duration,
+    /// Whether it is the session of the connection before, with its subscription.
+    pub is_resumed: bool,
+    /// How old a value may be that the server takes from its cache.
+    pub max_age: Duration,
     last_read: Instant,
     namespaces: Vec<Option<String>>,
 }
@@ -81,9 +87,18 @@ pub(super) fn results<T>(
 }
 
 impl Session {
-    pub(super) fn new(connection: Connection, batches: Rc<Batches>, timeout: Duration) -> Self {
-        let keep_alive = (timeout / 3).clamp(MIN_KEEP_ALIVE, KEEP_ALIVE);
-        Self { connection, batches, keep_alive, last_read: Instant::now(), namespaces: Vec::new() }
+    pub(super) fn new(connection: Connection, batches: Rc<Batches>, lifetime: Duration) -> Self {
+        let keep_alive = (lifetime / 3).clamp(MIN_KEEP_ALIVE, KEEP_ALIVE);
+        Self {
+            connection,
+            batches,
+            keep_alive,
+            lifetime,
+            is_resumed: false,
+            max_age: Duration::ZERO,
+            last_read: Instant::now(),
+            namespaces: Vec::new(),
+        }
     }
 
     /// Reads the server's limits and namespaces. The indices of namespaces may differ from one session to the next.
@@ -152,7 +167,7 @@ impl Session {
     async fn read_batch(&mut self, nodes: &[NodeId], attribute: AttributeId) -> Result<Vec<Sample>> {
         let request = ReadRequest {
             request_header: self.connection.header(),
-            max_age: 0.0,
+            max_age: milliseconds(self.max_age),
             timestamps_to_return: TimestampsToReturn::Both,
             nodes_to_read: Some(nodes.iter().map(|node| ReadValueId::new(node.clone(), attribute)).collect()),
         };
@@ -186,6 +201,11 @@ impl Session {
         if Instant::now() < due && !self.connection.has_unused_token {
             return self.connection.advance(deadline.min(due)).await;
         }
+        self.ping().await
+    }
+
+    /// Shows that the server responds.
+    pub async fn ping(&mut self) -> Result<()> {
         self.read_one(&VariableId::Server_ServerStatus_State.into(), AttributeId::Value).await.map(drop)
     }
 }

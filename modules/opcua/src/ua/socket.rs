@@ -108,11 +108,11 @@ impl Socket {
 }
 
 fn failure(error: io::Error) -> Error {
-    Error::Broken(format!("failed to connect: {error}"))
+    Error::Disconnected(format!("failed to connect: {error}"))
 }
 
 fn closed(error: StreamError) -> Error {
-    Error::Broken(match error {
+    Error::Disconnected(match error {
         StreamError::Closed => "the connection was closed".into(),
         StreamError::LastOperationFailed(error) => error.to_debug_string(),
     })

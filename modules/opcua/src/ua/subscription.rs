@@ -1,22 +1,24 @@
 //! A subscription: its monitored items, the requests that fetch its notifications, and the watchdog against its silence.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use opcua_types::{
-    AttributeId, CreateMonitoredItemsRequest, CreateSubscriptionRequest, MonitoredItemCreateRequest,
-    MonitoringMode, MonitoringParameters, ObjectId, PublishRequest, ReadValueId, RequestHeader, StatusCode,
-    SubscriptionAcknowledgement, TimestampsToReturn, VariableId,
+    AttributeId, CreateMonitoredItemsRequest, CreateSubscriptionRequest, DeleteMonitoredItemsRequest,
+    MonitoredItemCreateRequest, MonitoringMode, MonitoringParameters, ObjectId, PublishRequest, ReadValueId,
+    RepublishRequest, RequestHeader, StatusCode, SubscriptionAcknowledgement, TimestampsToReturn, VariableId,
 };
 
 use super::connection::Ticket;
 use super::reader::{MAX_ELEMENTS, Reader};
+use super::sequence::Sequence;
 use super::session::results;
 use super::{Error, Result, Sample, Session, Value, status_name};
 
 /// The standard asks for at least three keep-alives in a subscription's lifetime.
 const KEEP_ALIVES_IN_LIFETIME: u32 = 20;
-/// The handle of the item that follows the server's clock.
-const CLOCK: u32 = u32::MAX;
+/// The handle of the item that follows the server's clock. node-opcua takes `u32::MAX` for none, and reports it as 0.
+const CLOCK: u32 = 1 << 30;
 /// So many changes of the clock show that the server reports it. The first notification is only its initial value.
 const CLOCK_CHANGES: u8 = 3;
 /// The longest period that is taken from a server, so that sums of durations cannot overflow.
@@ -29,19 +31,20 @@ pub struct Subscription {
     /// The longest time between two responses, by what the server has agreed to.
     period: Duration,
     ticket: Option<Ticket>,
-    unacknowledged: Option<u32>,
+    unacknowledged: Vec<u32>,
+    /// The messages that were lost on their way, and that the server still has.
+    missing: VecDeque<u32>,
+    /// The notifications that wait for those.
+    held: Vec<Notification>,
+    /// When the server has last had no further notifications.
+    pub drained_at: Instant,
+    /// Whether the server has responded on the present connection.
+    has_responded: bool,
     /// Since when a response is awaited.
     waiting_since: Option<Instant>,
     last_response: Instant,
     clock: Clock,
     sequence: Sequence,
-}
-
-/// Follows the numbers of the server's messages.
-#[derive(Default)]
-struct Sequence {
-    last: Option<u32>,
-    has_gap: bool,
 }
 
 /// Some servers go on with keep-alives when their sampling has stopped. Their clock then stops changing too.
@@ -59,20 +62,16 @@ pub enum Notification {
     Event(u32, Vec<Value>),
 }
 
-impl Notification {
-    /// Whether the item's queue on the server was full, so that changes are missing.
-    pub fn follows_overflow(&self) -> bool {
-        matches!(self, Self::Change(_, sample) if sample.status.overflow())
-    }
-}
-
 impl Subscription {
     pub async fn create(session: &mut Session, interval: Duration) -> Result<Self> {
         let count = (session.keep_alive.div_duration_f64(interval) as u32).max(1);
+        // It must outlast an outage for as long as its session does.
+        let keep_alives =
+            (session.lifetime.div_duration_f64(session.keep_alive) as u32).max(KEEP_ALIVES_IN_LIFETIME);
         let request = CreateSubscriptionRequest {
             request_header: session.connection.header(),
             requested_publishing_interval: milliseconds(interval),
-            requested_lifetime_count: count.saturating_mul(KEEP_ALIVES_IN_LIFETIME),
+            requested_lifetime_count: count.saturating_mul(keep_alives),
             requested_max_keep_alive_count: count,
             max_notifications_per_publish: session.batches.publish.size() as u32,
             publishing_enabled: true,
@@ -88,32 +87,71 @@ impl Subscription {
         let intervals = f64::from(reader.get::<u32>()?) + 2.0;
         let period = Duration::try_from_secs_f64(interval * intervals / 1000.0)
             .map_err(|_| Error::malformed("the publishing interval is no duration"))?;
+        Ok(Self::new(id, period.min(MAX_PERIOD)))
+    }
+
+    fn new(id: u32, period: Duration) -> Self {
         let now = Instant::now();
-        let clock = Clock { changes: 0, last_change: now, longest_pause: Duration::ZERO };
-        Ok(Self {
+        Self {
             id,
-            period: period.min(MAX_PERIOD),
+            period,
             ticket: None,
-            unacknowledged: None,
+            unacknowledged: Vec::new(),
+            missing: VecDeque::new(),
+            held: Vec::new(),
+            drained_at: now,
+            has_responded: false,
             waiting_since: None,
             last_response: now,
-            clock,
+            clock: Clock { changes: 0, last_change: now, longest_pause: Duration::ZERO },
             sequence: Sequence::default(),
-        })
+        }
     }
 
-    /// Whether the server has responded, or may take too long with that to wait for it.
+    /// Goes on in its resumed session. The request of the former connection is void, and the outage is no silence.
+    pub fn resume(&mut self) {
+        self.ticket = None;
+        self.waiting_since = None;
+        self.has_responded = false;
+        self.clock.changes = 0;
+    }
+
+    /// Whether the server has responded on this connection, or may take too long with that to wait for it.
     pub fn seems_alive(&self) -> bool {
-        self.sequence.last.is_some() || self.period > MAX_AWAITED_PERIOD
+        self.has_responded || self.period > MAX_AWAITED_PERIOD
     }
 
-    /// Creates monitored items, at most `batch_size` with one request, and returns the status of each.
+    /// Whether a message is lost for good. The subscription then ends, once the later ones have been delivered.
+    pub fn has_gap(&self) -> bool {
+        self.sequence.has_gap
+    }
+
+    /// The longest time between two responses.
+    pub fn period(&self) -> Duration {
+        self.period
+    }
+
+    /// Deletes monitored items by their IDs. The server may have lost them already.
+    pub async fn delete(&self, session: &mut Session, ids: &[u32]) -> Result<()> {
+        for batch in ids.chunks(session.batches.monitor.size()) {
+            let request = DeleteMonitoredItemsRequest {
+                request_header: session.connection.header(),
+                subscription_id: self.id,
+                monitored_item_ids: Some(batch.to_vec()),
+            };
+            let ticket = session.connection.send(&request)?;
+            session.connection.response(ticket).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates monitored items, at most `batch_size` with one request, and returns the status and the ID of each.
     pub async fn monitor(
         &mut self,
         session: &mut Session,
         items: &[MonitoredItemCreateRequest],
         batch_size: usize,
-    ) -> Result<Vec<StatusCode>> {
+    ) -> Result<Vec<(StatusCode, u32)>> {
         session.batches.monitor.limit(batch_size);
         let mut statuses = Vec::new();
         while let Some(rest @ [_, ..]) = items.get(statuses.len()..) {
@@ -122,7 +160,7 @@ impl Subscription {
                 Ok(more) => statuses.extend(more),
                 Err(error) if session.batches.monitor.shrinks_after(&error, batch.len()) => {}
                 Err(Error::Service(status @ StatusCode::BadTooManyMonitoredItems)) => {
-                    statuses.resize(statuses.len() + batch.len(), status);
+                    statuses.resize(statuses.len() + batch.len(), (status, 0));
                 }
                 Err(error) => return Err(error),
             }
@@ -134,7 +172,7 @@ impl Subscription {
         &self,
         session: &mut Session,
         items: &[MonitoredItemCreateRequest],
-    ) -> Result<Vec<StatusCode>> {
+    ) -> Result<Vec<(StatusCode, u32)>> {
         let request = CreateMonitoredItemsRequest {
             request_header: session.connection.header(),
             subscription_id: self.id,
@@ -144,11 +182,11 @@ impl Subscription {
         let ticket = session.connection.send(&request)?;
         results(&session.connection.response(ticket).await?, items.len(), |reader| {
             let status = reader.get()?;
-            let _id: u32 = reader.get()?;
+            let id = reader.get()?;
             let _sampling_interval: f64 = reader.get()?;
             let _queue_size: u32 = reader.get()?;
             let _filter_result = reader.extension_object()?;
-            Ok(status)
+            Ok((status, id))
         })
     }
 
@@ -186,6 +224,14 @@ impl Subscription {
     }
 
     async fn receive(&mut self, session: &mut Session, deadline: Instant) -> Result<Vec<Notification>> {
+        if let Some(number) = self.missing.front() {
+            let notifications = self.republish(session, *number).await?;
+            self.missing.pop_front();
+            return Ok(notifications);
+        }
+        if !self.held.is_empty() {
+            return Ok(std::mem::take(&mut self.held));
+        }
         // The message after the gap has been delivered. A new subscription brings the current values of all nodes.
         if self.sequence.has_gap {
             return Err(Error::Broken("the server has lost notifications of the subscription".into()));
@@ -205,12 +251,16 @@ impl Subscription {
         if response.is_some() {
             self.ticket = None;
         }
-        let notifications = match response {
+        match response {
             Some(Ok(body)) => self.decode(&body, now)?,
             // A server may drop a request that has waited for long.
-            None | Some(Err(Error::Service(StatusCode::BadTimeout))) => Vec::new(),
+            None | Some(Err(Error::Service(StatusCode::BadTimeout))) => {}
             Some(Err(error)) => return Err(error),
-        };
+        }
+        if !self.missing.is_empty() {
+            return Ok(Vec::new());
+        }
+        let notifications = std::mem::take(&mut self.held);
         if self.waiting_since.is_some() && now >= silent_at {
             return Err(Error::Broken("the subscription has gone silent".into()));
         }
@@ -226,59 +276,78 @@ impl Subscription {
             |sequence_number| SubscriptionAcknowledgement { subscription_id: self.id, sequence_number };
         let request = PublishRequest {
             request_header: RequestHeader { timeout_hint: 0, ..session.connection.header() },
-            subscription_acknowledgements: Some(
-                self.unacknowledged.take().map(acknowledge).into_iter().collect(),
-            ),
+            subscription_acknowledgements: Some(self.unacknowledged.drain(..).map(acknowledge).collect()),
         };
         Ok(*self.ticket.insert(session.connection.send(&request)?))
     }
 
-    fn decode(&mut self, body: &[u8], now: Instant) -> Result<Vec<Notification>> {
+    /// Fetches a message again. If the server has dropped it meanwhile, that is a gap.
+    async fn republish(&mut self, session: &mut Session, number: u32) -> Result<Vec<Notification>> {
+        let request = RepublishRequest {
+            request_header: session.connection.header(),
+            subscription_id: self.id,
+            retransmit_sequence_number: number,
+        };
+        let ticket = session.connection.send(&request)?;
+        let message = match session.connection.response(ticket).await {
+            Ok(body) => self.message(&mut Reader::new(&body), Instant::now())?,
+            Err(Error::Service(_)) => (0, None),
+            Err(error) => return Err(error),
+        };
+        match message {
+            (own, Some(notifications)) if own == number => Ok(notifications),
+            _ => {
+                self.sequence.has_gap = true;
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    /// Takes the response to a request for notifications. They are held until the messages before them have been fetched.
+    fn decode(&mut self, body: &[u8], now: Instant) -> Result<()> {
         let mut reader = Reader::new(body);
         if reader.get::<u32>()? != self.id {
             return Err(Error::malformed("it belongs to another subscription"));
         }
-        let _available = reader.array(Reader::get::<u32>)?;
-        let _has_more: bool = reader.get()?;
-        let sequence_number = reader.get()?;
+        let available = reader.array(Reader::get::<u32>)?;
+        let has_more: bool = reader.get()?;
+        let (number, notifications) = self.message(&mut reader, now)?;
+        self.missing = self.sequence.record(number, notifications.is_some(), &available);
+        // The next request is sent only when all of these have been delivered. An earlier acknowledgement may have been lost.
+        self.unacknowledged = available.into_iter().filter(|other| *other < number).collect();
+        self.unacknowledged.extend(notifications.is_some().then_some(number));
+        self.held = notifications.unwrap_or_default();
+        self.waiting_since = None;
+        self.last_response = now;
+        self.has_responded = true;
+        if !has_more {
+            self.drained_at = now;
+        }
+        Ok(())
+    }
+
+    /// The number and the notifications of a message. A keep-alive has none, and only announces the next number.
+    fn message(&mut self, reader: &mut Reader<'_>, now: Instant) -> Result<(u32, Option<Vec<Notification>>)> {
+        let number = reader.get()?;
         let _publish_time: i64 = reader.get()?;
         let lists = reader.array(|reader| {
             let (kind, body) = reader.extension_object()?;
             reader.inside(body, |reader| notifications(kind.as_u32(), reader))
         })?;
+        if lists.is_empty() {
+            return Ok((number, None));
+        }
         // Each becomes a message, which takes far more memory than its bytes in the response.
         if lists.iter().map(Vec::len).sum::<usize>() > MAX_ELEMENTS {
             return Err(Error::Oversized);
         }
-        self.sequence.record(sequence_number);
-        // A keep-alive has no notifications, and only announces the next number.
-        if !lists.is_empty() {
-            self.unacknowledged = Some(sequence_number);
-        }
-        self.waiting_since = None;
-        self.last_response = now;
         let mut all: Vec<_> = lists.into_iter().flatten().collect();
         let count = all.len();
         all.retain(|notification| !matches!(notification, Notification::Change(CLOCK, _)));
         if all.len() < count {
             self.clock.record(now);
         }
-        Ok(all)
-    }
-}
-
-impl Sequence {
-    /// Records the number of a message or a keep-alive. By the standard, the next message repeats a keep-alive's number;
-    /// a server that counts on instead has lost nothing either.
-    fn record(&mut self, number: u32) {
-        // The numbers begin with 1, also when they wrap. So 0 only shows a response.
-        if let Some(last @ 1..) = self.last {
-            if number == 0 {
-                return;
-            }
-            self.has_gap |= number.saturating_sub(last) > 1;
-        }
-        self.last = Some(number);
+        Ok((number, Some(all)))
     }
 }
 
@@ -331,52 +400,17 @@ mod tests {
             body.extend(count.to_le_bytes());
             body.extend(vec![0; 5 * *count as usize]);
         }
-        subscription.decode(&body, Instant::now()).map(|all| all.len())
+        subscription.decode(&body, Instant::now()).map(|()| subscription.held.len())
     }
 
     fn subscription() -> Subscription {
-        let now = Instant::now();
-        Subscription {
-            id: 0,
-            period: Duration::from_secs(3),
-            ticket: None,
-            unacknowledged: None,
-            waiting_since: None,
-            last_response: now,
-            clock: Clock { changes: 0, last_change: now, longest_pause: Duration::ZERO },
-            sequence: Sequence::default(),
-        }
-    }
-
-    #[test]
-    fn a_skipped_number_is_a_gap() {
-        for (numbers, has_gap) in [
-            (&[1, 2, 2, 2, 3][..], false),
-            (&[u32::MAX, 1, 2], false),
-            (&[0, 7, 0, 8], false),
-            (&[1, 3, 4], true),
-        ] {
-            let mut subscription = subscription();
-            assert!(!subscription.seems_alive());
-            for number in numbers {
-                assert_eq!(decode(&mut subscription, *number, &[1]), Ok(1));
-            }
-            assert!(subscription.seems_alive());
-            assert_eq!(subscription.sequence.has_gap, has_gap, "{numbers:?}");
-        }
+        Subscription::new(0, Duration::from_secs(3))
     }
 
     #[test]
     fn the_notifications_of_a_response_are_limited_together() {
         assert_eq!(decode(&mut subscription(), 1, &[5000, 5000]), Ok(MAX_ELEMENTS));
         assert_eq!(decode(&mut subscription(), 1, &[5000, 5001]), Err(Error::Oversized));
-    }
-
-    #[test]
-    fn an_overflow_shows_in_the_status() {
-        let change = |bits: u32| Notification::Change(0, Sample { status: bits.into(), ..Sample::default() });
-        assert!(change(0x480).follows_overflow());
-        assert!(!change(0).follows_overflow());
     }
 
     #[test]

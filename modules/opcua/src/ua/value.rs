@@ -1,9 +1,11 @@
 //! The values of variables, as far as readings need them, and their decoding. Pure.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use opcua_types::{ByteString, ExpandedNodeId, Guid, NodeId, StatusCode, VariantScalarTypeId as Type};
 
 use super::reader::{MAX_ELEMENTS, MAX_STRING_BYTES, Reader};
-use super::{Error, Result};
+use super::{Error, Result, without_flags};
 
 const IS_ARRAY: u8 = 0x80;
 const HAS_DIMENSIONS: u8 = 0x40;
@@ -65,6 +67,31 @@ pub fn type_name(kind: Option<Type>) -> String {
 impl Sample {
     pub fn bad(status: StatusCode) -> Self {
         Self { status, ..Self::default() }
+    }
+
+    /// A hash of the status and the value, without the times.
+    pub fn digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        without_flags(self.status).bits().hash(&mut hasher);
+        let scalars = match &self.value.content {
+            // Servers differ in whether they send the former value with a bad status.
+            _ if self.status.is_bad() => &[],
+            Content::Null => &[][..],
+            Content::Scalar(scalar) => std::slice::from_ref(scalar),
+            Content::Array(elements) | Content::Matrix(elements) => elements,
+        };
+        for scalar in scalars {
+            match scalar {
+                Scalar::Boolean(value) => value.hash(&mut hasher),
+                Scalar::Signed(value) | Scalar::Time(value) => value.hash(&mut hasher),
+                Scalar::Unsigned(value) => value.hash(&mut hasher),
+                Scalar::Float(value) => value.to_bits().hash(&mut hasher),
+                Scalar::Double(value) => value.to_bits().hash(&mut hasher),
+                Scalar::Text(text) => text.hash(&mut hasher),
+                Scalar::Unsupported(_) => {}
+            }
+        }
+        hasher.finish()
     }
 
     /// The value, if it is good and no array.

@@ -15,6 +15,7 @@ use serde_json::json;
 
 use crate::command::{Command, Outcome};
 use crate::health::{Cures, Devices, Health, State};
+use crate::requests::{self, Requests};
 use crate::retained::RetainedTopics;
 use crate::settings::Settings;
 use crate::{Image, Now, topic_level};
@@ -25,6 +26,8 @@ const MAX_EVENTS: usize = 16;
 /// The longest wait on one connection while the other one has work, or is being opened.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
 const CONNECTING_WAIT: Duration = Duration::from_millis(250);
+/// The size of a group of messages that the client sends from memory.
+const UNSTORED_BYTES: usize = 8 << 10;
 /// For how long a loss stays a problem.
 const LOSS_SHOWN: Duration = Duration::from_hours(1);
 
@@ -40,7 +43,11 @@ pub struct Broker {
     messages: Vec<Message>,
     publisher: Connection,
     commands: Option<Connection>,
+    /// The filters of commands.
     filters: BTreeSet<String>,
+    /// `None` unless the poller takes requests.
+    inbox: Option<requests::Inbox>,
+    write_delay: Duration,
     status_topic: String,
     /// The retained messages that are not in the outbox yet, by topic.
     statuses: BTreeMap<String, String>,
@@ -62,7 +69,7 @@ struct Connection {
     client: Client,
     purpose: &'static str,
     is_connected: bool,
-    subscribed: usize,
+    subscribed: BTreeSet<String>,
     /// The last error that was logged.
     error: Option<String>,
 }
@@ -75,7 +82,7 @@ impl Connection {
         client.negotiate_version();
         // A bridge that replays a retained command publishes it anew, so only the flag shows what it is.
         client.retain_as_published();
-        Ok(Self { client, purpose, is_connected: false, subscribed: 0, error: None })
+        Ok(Self { client, purpose, is_connected: false, subscribed: BTreeSet::new(), error: None })
     }
 
     /// Waits for the first event, and takes those behind it. Returns whether a connection was made.
@@ -92,12 +99,12 @@ impl Connection {
                 }
                 Some(Event::Disconnected(error)) => {
                     self.is_connected = false;
-                    self.subscribed = 0;
+                    self.subscribed.clear();
                     if self.error.replace(error.to_string()) != self.error {
                         log::warn!("no connection to the broker for {}: {error}", self.purpose);
                     }
                 }
-                Some(Event::Subscribed(_)) => self.subscribed += 1,
+                Some(Event::Subscribed(filter)) => _ = self.subscribed.insert(filter),
                 Some(Event::Message(message)) => received.push(message),
                 Some(Event::Discarded(what)) => log::error!("gave up {what}"),
             }
@@ -133,6 +140,8 @@ impl Broker {
             publisher,
             commands: None,
             filters: BTreeSet::new(),
+            inbox: None,
+            write_delay: settings.write_delay,
             status_topic,
             statuses: BTreeMap::new(),
             stored_statuses: BTreeMap::new(),
@@ -154,8 +163,9 @@ impl Broker {
 
     /// Whether it is connected and subscribed, and the outbox takes messages.
     pub fn is_ready(&self) -> bool {
-        let subscribed = self.commands.as_ref().map_or(0, |commands| commands.subscribed);
-        self.publisher.is_connected && subscribed >= self.filters.len() && !self.is_full
+        let has =
+            |filter| self.commands.as_ref().is_some_and(|commands| commands.subscribed.contains(filter));
+        self.publisher.is_connected && self.filters.iter().all(has) && !self.is_full
     }
 
     /// Whether the connection was made again since the last call. The broker may then have lost the retained readings.
@@ -176,8 +186,11 @@ impl Broker {
         let mut problems = self.publisher.client.problems(names);
         // What both connections suffer from is said once.
         let has_outage = problems.iter().any(|problem| problem.cause != Cause::Other);
-        if let Some(commands) = &self.commands {
+        // Readings flow without requests, which a broker's access rules need not allow.
+        if let Some(commands) = self.commands.as_ref().filter(|_| !self.filters.is_empty()) {
+            let is_refused = self.filters.iter().any(|filter| commands.client.is_filter_refused(filter));
             let own = commands.client.problems(names).into_iter();
+            let own = own.filter(|problem| problem.reason != "SubscriptionRefused" || is_refused);
             problems.extend(own.filter(|problem| problem.cause == Cause::Other || !has_outage));
         }
         for problem in problems.iter_mut().filter(|problem| problem.reason == "MessagesRejected") {
@@ -227,6 +240,40 @@ impl Broker {
         self.open_commands();
     }
 
+    /// Sets whether the poller takes [`requests`], from the next [`Broker::subscribe`] on.
+    pub fn expect_requests(&mut self, are_expected: bool) {
+        if are_expected != self.inbox.is_some() {
+            self.inbox = are_expected.then(requests::Inbox::default);
+            self.commands = None;
+        }
+    }
+
+    /// The requests that [`Broker::take_commands`] has come across since the last call.
+    pub fn take_requests(&mut self) -> Requests {
+        self.inbox.as_mut().map(|inbox| std::mem::take(&mut inbox.requests)).unwrap_or_default()
+    }
+
+    /// Publishes messages that are worth no write to the disk. Without a connection, they are dropped.
+    pub fn send_unstored(&mut self, messages: Vec<Message>) {
+        let mut messages = messages.into_iter().peekable();
+        while self.publisher.is_connected && messages.peek().is_some() {
+            let mut group = Vec::new();
+            let mut bytes = 0;
+            while let Some(message) = messages.next_if(|_| bytes < UNSTORED_BYTES) {
+                bytes += message.topic.len() + message.payload.len();
+                group.push(Message { qos: Qos::AtMostOnce, ..message });
+            }
+            self.publisher.client.set_write_delay(self.write_delay.max(BUSY_WAIT));
+            let published = self.publisher.client.publish_all(&group);
+            self.publisher.client.set_write_delay(self.write_delay);
+            self.poll(Duration::ZERO, &[]);
+            // What still waits in memory would make the next readings wait there too.
+            if let Err(error) = published.and_then(|_| self.publisher.client.write_delayed()) {
+                return log::debug!("failed to publish current values: {error}");
+            }
+        }
+    }
+
     /// The commands that have arrived. Each must get an [`Outcome`].
     pub fn take_commands(&mut self) -> Vec<Command> {
         let parse = |message: Message| {
@@ -235,6 +282,9 @@ impl Broker {
             // An empty message is how a retained command is deleted.
             (!message.payload.is_empty()).then(|| Command::parse(device, field, &message))
         };
+        if let Some(inbox) = &mut self.inbox {
+            self.received.retain(|message| !inbox.take(&self.prefix, message));
+        }
         self.received.drain(..).filter_map(parse).collect()
     }
 
@@ -250,7 +300,13 @@ impl Broker {
     }
 
     fn open_commands(&mut self) {
-        if self.commands.is_some() || self.filters.is_empty() {
+        let mut filters = Vec::from_iter(self.filters.iter().cloned());
+        if self.inbox.is_some() {
+            filters.extend(
+                [requests::REPUBLISH, requests::READ].map(|level| format!("{}/{level}", self.prefix)),
+            );
+        }
+        if self.commands.is_some() || filters.is_empty() {
             return;
         }
         let options = Options {
@@ -260,9 +316,7 @@ impl Broker {
             ..self.options.clone()
         };
         let opened = Connection::open(options, "commands").and_then(|mut connection| {
-            self.filters
-                .iter()
-                .try_for_each(|filter| connection.client.subscribe(filter, Qos::AtMostOnce))?;
+            filters.iter().try_for_each(|filter| connection.client.subscribe(filter, Qos::AtMostOnce))?;
             Ok(connection)
         });
         self.commands =

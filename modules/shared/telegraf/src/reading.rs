@@ -7,6 +7,10 @@ use serde_json::{Map, Value, json};
 
 pub type Tags = BTreeMap<String, String>;
 
+/// The key whose value `1.0` says that every float of a reading has a point or an exponent, so that all other numbers are
+/// integers. A program that does not keep them apart, as JavaScript does not, turns it into `1` and so withdraws that.
+pub const TYPED: &str = "typed";
+
 /// The fields of one series are published in one reading.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Series {
@@ -39,8 +43,13 @@ impl Now {
 impl Reading {
     pub(crate) fn into_json(self, timestamp: u64) -> Value {
         let tags: Value = self.series.tags.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+        let has_integer = self.fields.values().any(|value| value.is_i64() || value.is_u64());
         let fields = Value::Object(self.fields);
-        json!({ "name": self.series.measurement, "tags": tags, "fields": fields, "timestamp": timestamp })
+        let mut json = json!({ "name": self.series.measurement, "tags": tags, "fields": fields, "timestamp": timestamp });
+        if has_integer && let Some(object) = json.as_object_mut() {
+            object.insert(TYPED.into(), 1.0.into());
+        }
+        json
     }
 }
 

@@ -1,23 +1,18 @@
 //! An image's files: reading them when they change, and keeping the last valid ones for the next start.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant};
 
-use sampan_guest::mirrored;
+pub use sampan_files::CHECK_INTERVAL;
+use sampan_files::{Backup, Entry, MAX_BYTES, Policy, Stamp};
 use sampan_guest::problems::{Cause, Problem};
 
 use crate::config::{self, Budget, Files, Variables};
 use crate::{Image, settings};
 
-/// How often the files should be checked.
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The limit of a ConfigMap.
-const MAX_BYTES: u64 = 1 << 20;
+/// JSON takes up to six bytes for one of the files.
+const MAX_COPY_BYTES: u64 = 8 * MAX_BYTES;
 
-/// Differs after a change: the node's link to a ConfigMap's version, and the size and time of each file.
-type Version = (Option<PathBuf>, Vec<(PathBuf, u64, Option<SystemTime>)>);
 type Parser<T> = Box<dyn Fn(&Files, Variables<'_>, &Budget) -> Result<T, String>>;
 
 /// The mounted files, and what an image makes of them.
@@ -29,12 +24,10 @@ pub struct Source<T> {
     /// The most bytes that loading the files may take.
     memory: u64,
     /// Where the last valid files are kept.
-    copy: Option<PathBuf>,
+    backup: Option<Backup>,
     /// The content of the copy, while it could not be written.
     unsaved: Option<Vec<u8>>,
-    /// Why it could not be written.
-    save_error: Option<String>,
-    seen: Option<Result<Version, String>>,
+    seen: Option<Result<Stamp, String>>,
     /// What is wrong with the mounted files.
     error: Option<String>,
     has_valid_version: bool,
@@ -52,15 +45,16 @@ impl<T> Source<T> {
     ) -> Result<Self, String> {
         let path =
             settings::variable(&image.variable(image.document)).unwrap_or_else(|| "/etc/config".into());
+        let policy =
+            Policy { subject: image.document, retry_pause: Duration::ZERO, max_bytes: MAX_COPY_BYTES };
         Ok(Self {
             image,
             parser: Box::new(parser),
             find_mistake: |_| None,
             path: path.into(),
             memory: settings::size(&image.memory_variable())?.unwrap_or(settings::LOAD_MEMORY),
-            copy: data.map(|data| data.join(format!("last-{}.json", image.document))),
+            backup: data.map(|data| Backup::new(data.join(format!("last-{}.json", image.document)), policy)),
             unsaved: None,
-            save_error: None,
             seen: None,
             error: None,
             has_valid_version: false,
@@ -119,12 +113,7 @@ impl<T> Source<T> {
             let message = format!("the {} runs without a part: {mistake}", self.image.document);
             return Some(Problem::new("InvalidConfiguration", Cause::Other, message));
         }
-        let message = format!(
-            "failed to save a copy of the {}, which a restart after an invalid edit needs: {}; make room on the volume",
-            self.image.document,
-            self.save_error.as_ref()?
-        );
-        Some(Problem::new("StorageFull", Cause::Other, message))
+        self.backup.as_ref()?.write_problem()
     }
 
     fn describe(&self, error: &str) -> String {
@@ -134,18 +123,17 @@ impl<T> Source<T> {
 
     /// The result of parsing, at the first call and after the files have changed.
     fn changed(&mut self) -> Option<Result<T, String>> {
-        // A failure was logged at the first attempt.
-        let _ = self.save();
-        let version = self.version();
-        if self.seen.as_ref() == Some(&version) {
+        self.save();
+        let stamp = self.stamp();
+        if self.seen.as_ref() == Some(&stamp) {
             return None;
         }
-        let files = version.clone().and_then(|version| read(&version, &self.budget()));
+        let files = stamp.as_ref().map_err(String::clone).and_then(|stamp| self.read(stamp));
         // The files may be of two versions. The next call reads them again.
-        if self.seen.is_some() && self.version() != version {
+        if self.seen.is_some() && self.stamp() != stamp {
             return None;
         }
-        self.seen = Some(version);
+        self.seen = Some(stamp);
         Some(files.and_then(|files| {
             let parsed = self.parse(&files)?;
             match (self.find_mistake)(&parsed) {
@@ -154,16 +142,14 @@ impl<T> Source<T> {
             }
             self.error = None;
             self.has_valid_version = true;
-            self.unsaved = self.copy.as_ref().and_then(|_| serde_json::to_vec(&files).ok());
+            self.unsaved = self.backup.as_ref().and_then(|_| serde_json::to_vec(&files).ok());
             drop(files);
-            if let Err(error) = self.save() {
-                log::warn!("failed to save a copy of the {}: {error}", self.image.document);
-            }
+            self.save();
             Ok(parsed)
         }))
     }
 
-    fn has_version_without_mistake(&self) -> bool {
+    fn has_version_without_mistake(&mut self) -> bool {
         if self.has_valid_version {
             return self.mistake.is_none();
         }
@@ -171,18 +157,10 @@ impl<T> Source<T> {
     }
 
     /// The last valid version of an earlier run.
-    fn saved(&self) -> Option<T> {
-        let path = self.copy.as_ref()?;
-        let document = self.image.document;
-        let bytes = mirrored::read(path).transpose()?;
-        match bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-            Ok(files) => self.parse(&files).ok(),
-            Err(error) => {
-                let path = path.display();
-                log::error!("the last valid {document} in {path} is lost: {error}; mount a valid {document}");
-                None
-            }
-        }
+    fn saved(&mut self) -> Option<T> {
+        let files =
+            self.backup.as_mut()?.read(|bytes| serde_json::from_slice(&bytes).ok(), Instant::now())?;
+        self.parse(&files).ok()
     }
 
     fn budget(&self) -> Budget {
@@ -193,58 +171,43 @@ impl<T> Source<T> {
         (self.parser)(files, &|name| std::env::var(name).ok(), &self.budget())
     }
 
-    fn save(&mut self) -> io::Result<()> {
-        if let (Some(path), Some(bytes)) = (&self.copy, &self.unsaved) {
-            mirrored::write(path, bytes).inspect_err(|error| self.save_error = Some(error.to_string()))?;
+    fn save(&mut self) {
+        if let Some(backup) = &mut self.backup {
+            self.unsaved.take_if(|bytes| backup.write(bytes, Instant::now()));
         }
-        self.unsaved = None;
-        self.save_error = None;
-        Ok(())
     }
 
-    fn version(&self) -> Result<Version, String> {
-        let list = || -> io::Result<Version> {
-            let (mut paths, mut directory) =
-                (vec![self.path.clone()], self.path.parent().unwrap_or(&self.path));
-            if fs::metadata(&self.path)?.is_dir() {
-                directory = &self.path;
-                paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
-                paths.retain(|path| path.extension().is_some_and(|end| end == "conf" || end == "toml"));
-                paths.sort();
-            }
-            let describe = |path| fs::metadata(&path).map(|file| (path, file.len(), file.modified().ok()));
-            Ok((
-                fs::read_link(directory.join("..data")).ok(),
-                paths.into_iter().map(describe).collect::<io::Result<_>>()?,
-            ))
-        };
-        match list() {
-            Ok((_, files)) if files.is_empty() => {
+    fn stamp(&self) -> Result<Stamp, String> {
+        let is_wanted =
+            |name: &str| Path::new(name).extension().is_some_and(|end| end == "conf" || end == "toml");
+        match Stamp::read(&self.path, is_wanted) {
+            Ok(stamp) if stamp.files.is_empty() => {
                 Err(format!("{} has no *.conf or *.toml file", self.path.display()))
             }
-            listed => listed.map_err(|error| format!("failed to read {}: {error}", self.path.display())),
+            read => read.map_err(|error| format!("failed to read {}: {error}", self.path.display())),
         }
     }
-}
 
-fn read((_, files): &Version, budget: &Budget) -> Result<Files, String> {
-    if files.iter().map(|(_, size, _)| size).sum::<u64>() > MAX_BYTES {
-        return Err("the files are larger than 1 MiB".into());
+    fn read(&self, stamp: &Stamp) -> Result<Files, String> {
+        if stamp.bytes() > MAX_BYTES {
+            return Err("the files are larger than 1 MiB".into());
+        }
+        let budget = self.budget();
+        let text = |Entry { name, path, .. }: &Entry| {
+            let bytes = sampan_files::read(path);
+            let bytes = bytes.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+            // Most of a generated telegraf.conf is comments.
+            let text = config::decode(&bytes, &budget).map_err(|error| format!("{name}: {error}"))?;
+            Ok((name.clone(), text))
+        };
+        stamp.files.iter().map(text).collect()
     }
-    let text = |(path, size, _): &(PathBuf, u64, _)| {
-        let mut bytes = Vec::with_capacity(*size as usize);
-        let read = File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes));
-        read.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
-        // Most of a generated telegraf.conf is comments.
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let text = config::decode(&bytes, budget).map_err(|error| format!("{name}: {error}"))?;
-        Ok((name, text))
-    };
-    files.iter().map(text).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// A source whose only valid text is `valid = true`.
@@ -265,11 +228,12 @@ mod tests {
         let data = directory.path().join("data");
         let reason = |source: &Source<()>| source.problem().map(|problem| (problem.reason, problem.cause));
         fs::write(&file, "valid = true\n").unwrap();
+        fs::write(&data, "no directory").unwrap();
         let mut running = source(&file, &data);
         running.first().unwrap();
         assert_eq!(reason(&running), Some(("StorageFull".into(), Cause::Other)));
 
-        fs::create_dir(&data).unwrap();
+        fs::remove_file(&data).unwrap();
         assert_eq!(running.edited(), None);
         assert_eq!(reason(&running), None);
 
@@ -277,6 +241,14 @@ mod tests {
         let mut restarted = source(&file, &data);
         restarted.first().unwrap();
         assert_eq!(reason(&restarted), Some(("InvalidConfiguration".into(), Cause::Settings)));
+    }
+
+    #[test]
+    fn the_copy_of_a_released_version_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let copy = directory.path().join(format!("last-{}.json", crate::image::EXAMPLE.document));
+        fs::write(copy, r#"{"a.conf":"valid = true\n"}"#).unwrap();
+        source(&directory.path().join("missing.conf"), directory.path()).first().unwrap();
     }
 
     #[test]

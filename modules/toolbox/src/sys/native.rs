@@ -198,6 +198,10 @@ impl File {
         Ok(self.0.metadata()?.len())
     }
 
+    pub fn sync(&self) -> io::Result<()> {
+        self.0.sync_all()
+    }
+
     pub fn resize(&self, size: u64) -> io::Result<()> {
         self.0.set_len(size)
     }

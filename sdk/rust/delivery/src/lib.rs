@@ -6,6 +6,7 @@
 //! are right, the difference is a field of a `Policy`.
 
 pub mod inbox;
+pub mod lag;
 pub mod sender;
 pub mod subscriptions;
 

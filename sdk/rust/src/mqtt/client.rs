@@ -264,7 +264,7 @@ impl Client {
     }
 
     /// What is wrong now, for a [`Reporter`](crate::problems::Reporter): the problems of a
-    /// [`ConnectionWatch`](crate::problems::ConnectionWatch), `SubscriptionRefused`, `MessagesRejected` while messages are
+    /// [`ConnectionWatch`](crate::problems::ConnectionWatch), `SubscriptionRefused`, `FallingBehind`, `MessagesRejected` while messages are
     /// set aside, `StorageFull` until the outbox takes a message again, and for an hour `MessagesDropped` and `DataLost`.
     pub fn problems(&self, names: SettingNames<'_>) -> Vec<Problem> {
         self.history.problems(names, |filter| self.is_filter_refused(filter), self.started.elapsed())
@@ -343,7 +343,7 @@ impl Client {
         let now = self.started.elapsed();
         let mut report = None;
         match event {
-            Some(Event::Connected) => self.history.connection.connected(now),
+            Some(Event::Connected) => self.history.connected(now),
             Some(Event::Message(_)) => self.delivery = self.session.inbox.last,
             Some(Event::Discarded(what)) => report = Some(what.as_str()),
             _ => {}

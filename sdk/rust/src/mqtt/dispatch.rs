@@ -13,8 +13,10 @@ use super::store::Store;
 use super::wire::{self, Limits, Packet, kind};
 use super::{Event, Message, Options, Qos, Version};
 
-/// The most messages without an acknowledgement; many brokers of MQTT 3.1.1 allow no more.
-const WINDOW: usize = 10;
+/// The most messages without an acknowledgement. Many brokers of MQTT 3.1.1 allow no more, and cannot say so.
+const WINDOW_V311: usize = 10;
+/// The same with MQTT 5, where a broker announces a lower limit. At a round trip of 100 ms, it carries 2,560 messages a second.
+const WINDOW_V5: usize = 256;
 /// No further message is read from the outbox while so many bytes wait to be sent.
 const BATCH_BYTES: usize = 64 << 10;
 /// The identifier of every exactly-once message, so that it is the same after a restart.
@@ -233,8 +235,9 @@ impl Dispatch {
             return None;
         }
         let queued = self.flights.iter().position(|flight| flight.stage == Stage::Queued);
-        let may_read = self.unread() < self.store.outbox.end() && self.flights.len() < WINDOW;
-        queued.or(may_read.then_some(self.flights.len()))
+        let may_read = self.unread() < self.store.outbox.end();
+        let window = if self.version == Version::V5 { WINDOW_V5 } else { WINDOW_V311 };
+        queued.or(may_read.then_some(self.flights.len())).filter(|index| *index < window)
     }
 
     /// Reads the record of a flight, and does with it what the sender decides.

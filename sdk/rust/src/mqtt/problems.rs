@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use sampan_mqtt_delivery::lag::Lag;
+
 use super::{Options, refusal_cause};
 use crate::problems::{Cause, ConnectionWatch, Problem};
 
@@ -42,6 +44,9 @@ pub(super) struct Counters {
     pub damaged: u64,
     pub rejected_bytes: u64,
     pub dropped_bytes: u64,
+    /// The positions of the outbox's first message, and of its end.
+    pub head: u64,
+    pub end: u64,
 }
 
 pub(super) struct History {
@@ -55,6 +60,8 @@ pub(super) struct History {
     write_error: Option<String>,
     damaged_at: Option<Duration>,
     dropped_at: Option<Duration>,
+    /// `None` without a connection.
+    lag: Option<Lag>,
 }
 
 impl History {
@@ -70,10 +77,17 @@ impl History {
             write_error: None,
             damaged_at: None,
             dropped_at: None,
+            lag: None,
         }
     }
 
+    pub fn connected(&mut self, now: Duration) {
+        self.connection.connected(now);
+        self.lag.insert(Lag::default()).observe(self.counters.head, self.counters.end, now);
+    }
+
     pub fn disconnected(&mut self, error: &io::Error, now: Duration) {
+        self.lag = None;
         match refusal_cause(error) {
             Some(cause) => self.connection.refused(now, cause, error),
             None => self.connection.failed(now, error),
@@ -103,7 +117,14 @@ impl History {
         } else if counters.rejected_bytes > self.counters.rejected_bytes && self.rejection.is_none() {
             self.rejection = report.map(str::to_owned);
         }
+        if let Some(lag) = &mut self.lag {
+            lag.observe(counters.head, counters.end, now);
+        }
         self.counters = counters;
+    }
+
+    fn is_behind(&self, now: Duration) -> bool {
+        self.lag.as_ref().is_some_and(|lag| lag.is_behind(now))
     }
 
     pub fn problems(
@@ -124,6 +145,11 @@ impl History {
                 "the broker refuses the subscription to {filter}; allow it in the broker's access rules"
             );
             problems.push(Problem::new("SubscriptionRefused", Cause::Peer, message));
+        }
+        if self.is_behind(now) {
+            let message = "messages wait for more than two minutes although the broker is connected; send fewer, \
+                           raise the pod's CPU limit, or let the broker take more at a time (max_inflight_messages)";
+            problems.push(Problem::new("FallingBehind", Cause::Peer, message));
         }
         let mut add = |reason, message| problems.push(Problem::new(reason, Cause::Other, message));
         let is_recent = |time: Option<Duration>| time.is_some_and(|time| now < time + LOSS_SHOWN);
@@ -155,5 +181,30 @@ impl History {
             );
         }
         problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_behind_while_a_connected_broker_takes_minutes_for_its_messages() {
+        let mut history = History::new(&Options::new("broker:1883", "id", "outbox"), Counters::default());
+        let mut is_behind = |seconds, head, end| {
+            let now = Duration::from_secs(seconds);
+            if seconds == 1000 {
+                history.connected(now);
+            }
+            history.count(Counters { head, end, ..Counters::default() }, None, now);
+            history.is_behind(now)
+        };
+        assert!(!is_behind(0, 0, 10));
+        assert!(!is_behind(999, 0, 10), "an outage is another problem");
+        assert!(!is_behind(1000, 0, 20));
+        assert!(!is_behind(1100, 10, 30));
+        assert!(is_behind(1220, 20, 40));
+        assert!(is_behind(1300, 30, 50), "the problem lasts while the next messages wait");
+        assert!(!is_behind(1310, 50, 60));
     }
 }

@@ -67,6 +67,8 @@ impl Store {
             damaged: self.damaged,
             rejected_bytes: self.rejected_bytes(),
             dropped_bytes: self.dropped_in_all,
+            head: self.outbox.head(),
+            end: self.outbox.end(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod bridge;
+mod client_id;
 mod damage;
 mod deferred;
 mod durability;
@@ -58,9 +59,10 @@ fn start(config: &str, disk: &Simulated, number: u64) -> Broker {
     let config = parser.finish(None).unwrap();
     let access = access(&config);
     let (disk, log_bytes, random) =
-        (Box::new(disk.clone()), config.log_bytes, [number, number, 0x1234_5678_9abc_def0]);
+        (Box::new(disk.clone()), config.log_bytes, [number, number, 0x1234_5678_9abc_def0 + number]);
     let lifetime = if config.persistence == Some(false) { Lifetime::Temporary } else { Lifetime::Persistent };
-    let resources = Resources { disk, lifetime, log_bytes, memory_bytes: MEMORY, random };
+    let outlives_pod = lifetime == Lifetime::Persistent;
+    let resources = Resources { disk, lifetime, outlives_pod, log_bytes, memory_bytes: MEMORY, random };
     let mut broker = Broker::start(config, access, resources).unwrap();
     broker.step();
     broker

@@ -32,6 +32,13 @@ pub struct Defaults {
     pub tags: Tags,
 }
 
+/// What a poller leaves out of its map.
+pub struct Ignored {
+    pub warnings: Vec<String>,
+    /// The first processor or aggregator that no forwarder runs either, with its line.
+    pub misplaced: Option<String>,
+}
+
 /// One file.
 struct Part<'a> {
     name: &'a str,
@@ -157,12 +164,59 @@ impl<'a> Document<'a> {
         }
         warnings
     }
+
+    /// The processors and aggregators that were not read so far, each as `FILE:LINE: GROUP.NAME`. They then count as read.
+    pub fn take_unread_processing(&self) -> Vec<String> {
+        let mut plugins = Vec::new();
+        for group in ["processors", "aggregators"] {
+            for section in self.group(group) {
+                for name in section.unread() {
+                    section.has(name);
+                    plugins.push(section.at(name, &format!("{group}.{name}")));
+                }
+            }
+        }
+        plugins
+    }
+
+    /// As [`Document::ignored`], for a program that runs no processors or aggregators.
+    pub fn ignored_by_poller(&self) -> Ignored {
+        // Files with an output are taken to be the forwarder's too.
+        let has_outputs = self.group("outputs").any(|outputs| !outputs.unread().is_empty());
+        let advice = if has_outputs {
+            "has no effect here, and acts only in the forwarder"
+        } else {
+            "does not run in a poller: move the section to the configuration of sampan/forward"
+        };
+        let plugins = self.take_unread_processing();
+        let mut warnings: Vec<_> = plugins.iter().map(|plugin| format!("{plugin} {advice}")).collect();
+        let misplaced = warnings.first().filter(|_| !has_outputs).cloned();
+        warnings.extend(self.ignored());
+        Ignored { warnings, misplaced }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Image;
+
+    #[test]
+    fn a_processor_in_a_map_is_misplaced_unless_the_map_has_an_output() {
+        let ignored = |text: &str| {
+            let files = Files::from([("a.conf".to_owned(), text.to_owned())]);
+            let budget = Budget::new(Image { name: "modbus", document: "map" }, 1 << 20);
+            read(&files, &|_| None, &budget, |document| Ok(document.ignored_by_poller())).unwrap()
+        };
+        let alone = ignored("[agent]\n[[processors.scale]]\n[[aggregators.minmax]]");
+        assert!(alone.misplaced.unwrap().starts_with("a.conf:2: processors.scale does not run in a poller"));
+        assert!(alone.warnings[1].starts_with("a.conf:3: aggregators.minmax does not run in a poller"));
+
+        let shared = ignored("[[processors.scale]]\n[[outputs.http]]");
+        assert_eq!(shared.misplaced, None);
+        let warning = "a.conf:1: processors.scale has no effect here, and acts only in the forwarder";
+        assert_eq!(shared.warnings, [warning, "a.conf: these have no effect: outputs.http"]);
+    }
 
     #[test]
     fn a_misspelt_section_is_an_error_and_another_plugin_is_not() {

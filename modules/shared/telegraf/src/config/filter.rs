@@ -29,6 +29,18 @@ struct Rule<'a>(Patterns<'a>, Patterns<'a>);
 
 impl<'a> Filter<'a> {
     pub fn read(input: &Section<'a>, global_tags: &Tags) -> Result<Self> {
+        let selectors = Self::read_selectors(input)?;
+        Ok(Self {
+            name: input.string("name_override")?.map(str::to_owned),
+            prefix: input.string("name_prefix")?.unwrap_or_default().to_owned(),
+            suffix: input.string("name_suffix")?.unwrap_or_default().to_owned(),
+            tags: global_tags.clone().into_iter().chain(input.tags("tags")?).collect(),
+            ..selectors
+        })
+    }
+
+    /// The filter of a processor, which neither renames a series nor adds tags.
+    pub fn read_selectors(input: &Section<'a>) -> Result<Self> {
         if let Some(key) =
             ["metricpass", "namepass_separator", "namedrop_separator"].into_iter().find(|key| input.has(key))
         {
@@ -47,10 +59,10 @@ impl<'a> Filter<'a> {
             tag_keys: rule(&["taginclude"], &["tagexclude"])?,
             tag_pass: by_tag("tagpass")?,
             tag_drop: by_tag("tagdrop")?,
-            name: input.string("name_override")?.map(str::to_owned),
-            prefix: input.string("name_prefix")?.unwrap_or_default().to_owned(),
-            suffix: input.string("name_suffix")?.unwrap_or_default().to_owned(),
-            tags: global_tags.clone().into_iter().chain(input.tags("tags")?).collect(),
+            name: None,
+            prefix: String::new(),
+            suffix: String::new(),
+            tags: Tags::new(),
         })
     }
 
@@ -115,7 +127,8 @@ fn owned(patterns: Patterns<'_>) -> Patterns<'static> {
     patterns.into_iter().map(|pattern| pattern.into_owned().into()).collect()
 }
 
-fn patterns<'a>(section: &Section<'a>, keys: &[&'a str]) -> Result<Patterns<'a>> {
+/// The patterns of these keys together.
+pub fn patterns<'a>(section: &Section<'a>, keys: &[&'a str]) -> Result<Patterns<'a>> {
     let mut all = Patterns::new();
     for key in keys {
         all.extend(section.strings(key)?.into_iter().map(Cow::from));

@@ -7,7 +7,7 @@ mod section;
 mod text;
 
 pub use self::budget::Budget;
-pub use self::document::{Defaults, Document, Files, read};
-pub use self::filter::{Filter, matches};
+pub use self::document::{Defaults, Document, Files, Ignored, read};
+pub use self::filter::{Filter, matches, patterns};
 pub use self::section::{Result, Section};
 pub use self::text::{Variables, decode};

@@ -42,8 +42,17 @@ impl<'a> Section<'a> {
 
     /// A message about a key, with its line if it is there, and otherwise with the table's.
     pub fn about(&self, key: &str, message: &str) -> String {
+        self.at(key, &format!("{key} {message}"))
+    }
+
+    pub(super) fn at(&self, key: &str, message: &str) -> String {
         let offset = self.table.get(key).map_or(self.offset, |value| value.span().start);
-        self.file.at(offset, &format!("{key} {message}"))
+        self.file.at(offset, message)
+    }
+
+    /// Where the table begins in its file.
+    pub fn offset(&self) -> usize {
+        self.offset
     }
 
     pub fn missing(&self, key: &str) -> String {

@@ -13,21 +13,9 @@ pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// comments may have them. The file is not copied as a whole.
 pub fn decode(bytes: &[u8], budget: &Budget) -> Result<String> {
     let mut scanner = Scanner::new(budget, None);
-    let mut utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        bytes.as_chunks().0.split_inclusive(|pair| unit(*pair) == u16::from(b'\n')).try_for_each(|line| {
-            let characters = char::decode_utf16(line.iter().copied().map(unit));
-            scanner
-                .scan(&characters.map(|one| one.unwrap_or(char::REPLACEMENT_CHARACTER)).collect::<String>())
-        })
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => rest.utf8_chunks().try_for_each(|chunk| {
-            scanner.scan(chunk.valid())?;
-            scanner.scan(if chunk.invalid().is_empty() { "" } else { "\u{fffd}" })
-        }),
-    }?;
+    for piece in sampan_files::pieces(bytes) {
+        scanner.scan(piece.as_deref().unwrap_or("\u{fffd}"))?;
+    }
     Ok(scanner.output)
 }
 

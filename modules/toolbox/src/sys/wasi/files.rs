@@ -102,6 +102,10 @@ impl File {
         Ok(self.descriptor.stat().map_err(error)?.size)
     }
 
+    pub fn sync(&self) -> io::Result<()> {
+        self.descriptor.sync().map_err(error)
+    }
+
     pub fn resize(&self, size: u64) -> io::Result<()> {
         self.descriptor.set_size(size).map_err(error)
     }

@@ -9,6 +9,8 @@
 mod pace;
 mod policy;
 mod response;
+#[cfg(test)]
+mod tests;
 mod timer;
 mod topics;
 mod trial;
@@ -96,8 +98,10 @@ pub struct Sender {
     timer: Timer,
     /// In the order of sending.
     flights: VecDeque<Flight>,
-    /// The messages that were in flight together at a failure. They are sent one at a time, to find the cause.
+    /// The messages that may have caused a failure. They are sent one at a time, to find the cause.
     doubtful: Vec<u64>,
+    /// The messages that were in flight when a connection was closed. They are repeated together, but only once.
+    interrupted: Vec<u64>,
     suspect: Option<Suspect>,
     /// The probes that the broker has taken, while no older message has followed them.
     ahead: Vec<u64>,
@@ -160,6 +164,7 @@ impl Sender {
             timer: Timer::default(),
             flights: VecDeque::new(),
             doubtful: Vec::new(),
+            interrupted: Vec::new(),
             suspect: None,
             ahead: Vec::new(),
             verdicts: Vec::new(),
@@ -226,6 +231,12 @@ impl Sender {
             || self.topics.is_failing(message)
     }
 
+    /// Whether the message would be lost if a repeated one made the broker close the connection again.
+    fn is_at_risk(&self, message: &Outline) -> bool {
+        message.qos == Qos::AtMostOnce
+            && self.flights.front().is_some_and(|oldest| self.interrupted.contains(&oldest.message.key))
+    }
+
     /// Decides about the oldest message that is not in flight.
     pub fn admit(&mut self, message: &Outline, now: Duration) -> Admission {
         if let Some(index) = self.verdicts.iter().position(|(key, _)| *key == message.key) {
@@ -251,7 +262,8 @@ impl Sender {
         if self.policy.rejected == Rejected::Retried && self.topics.yields_to_rejected(message, now) {
             return Admission::RetryFirst;
         }
-        if !self.may_send(now) || (self.goes_alone(message) && !self.flights.is_empty()) {
+        let waits_for_flights = self.goes_alone(message) || self.is_at_risk(message);
+        if !self.may_send(now) || (waits_for_flights && !self.flights.is_empty()) {
             return Admission::Wait;
         }
         let Some(suspect) = self.suspect.as_ref().filter(|suspect| suspect.key == message.key) else {
@@ -330,6 +342,7 @@ impl Sender {
     pub fn withdraw(&mut self, key: u64) {
         self.flights.retain(|flight| flight.message.key != key);
         self.doubtful.retain(|other| *other != key);
+        self.interrupted.retain(|other| *other != key);
         self.ahead.retain(|other| *other != key);
         self.verdicts.retain(|(other, _)| *other != key);
         self.suspect.take_if(|suspect| suspect.key == key);

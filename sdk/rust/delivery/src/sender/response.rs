@@ -147,21 +147,36 @@ impl Sender {
     /// Takes the end of a connection. The shell offers the messages in flight again. Returns the key of the oldest if that
     /// may be the cause.
     pub fn disconnected(&mut self, ending: Ending, now: Duration) -> Option<u64> {
-        let may_be_cause = match ending {
-            Ending::Closed => true,
-            Ending::Dismissed(code) => {
-                [&INVALID[..], &FORBIDDEN, &AMBIGUOUS].iter().any(|codes| codes.contains(&code))
-            }
-            Ending::Other => false,
-        };
+        let is_about_message =
+            |code| [&INVALID[..], &FORBIDDEN, &AMBIGUOUS].iter().any(|codes| codes.contains(&code));
         if matches!(ending, Ending::Dismissed(code) if OVERLOADED.contains(&code)) {
             self.pace.slow_down(&self.policy, now);
         }
-        let oldest = if may_be_cause { self.fail_oldest(CLOSES, now) } else { None };
+        let oldest = match ending {
+            Ending::Closed => self.closed(now),
+            Ending::Dismissed(code) if is_about_message(code) => self.fail_oldest(CLOSES, now),
+            Ending::Dismissed(_) | Ending::Other => None,
+        };
         self.flights.clear();
         self.timer.pings = 0;
         self.paced_until = None;
         oldest
+    }
+
+    /// Takes a connection that was closed without a reason, and returns the key of the oldest message in flight.
+    ///
+    /// Mostly the link was cut, so only the oldest is repeated alone. But a broker that closes the connection at a later
+    /// message may lose the acknowledgements of those before it. That shows when the repetition fails too.
+    fn closed(&mut self, now: Duration) -> Option<u64> {
+        let key = self.flights.front()?.message.key;
+        if self.interrupted.contains(&key) || self.flights.len() == 1 {
+            return self.fail_oldest(CLOSES, now);
+        }
+        self.interrupted = self.flights.iter().map(|flight| flight.message.key).collect();
+        self.doubtful = vec![key];
+        let oldest = self.flights.pop_front()?;
+        self.blame(&oldest, CLOSES, now);
+        Some(key)
     }
 
     /// Counts a failure against the oldest message in flight, and returns its key.

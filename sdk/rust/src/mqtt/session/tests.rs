@@ -152,6 +152,9 @@ fn days_in_the_outbox_count_against_a_messages_expiry() {
 #[test]
 fn only_unacknowledged_messages_are_repeated_and_with_their_identifiers() {
     let mut rig = Rig::new(Version::V5);
+    // This broker takes ten messages at a time.
+    rig.session.disconnected(rig.now);
+    rig.receive(kind::CONNACK, &[1, 0, 3, 0x21, 0, 10]).unwrap();
     rig.publish(&numbered(["a"; 11]));
     let first = rig.sent();
     assert_eq!(first.len(), 10);
@@ -290,7 +293,7 @@ fn a_message_that_a_policy_forbids_stays_if_it_cannot_be_set_aside() {
 
 #[test]
 fn the_rate_adapts_to_a_broker_that_drops_what_exceeds_its_limit() {
-    for version in [Version::V311, Version::V5] {
+    for (version, window) in [(Version::V311, 10), (Version::V5, 256)] {
         let mut rig = Rig::new(version);
         rig.publish(&numbered(["a"; 2000]));
         let (mut second, mut count, mut dropped) = (0, 0, 0);
@@ -300,7 +303,8 @@ fn the_rate_adapts_to_a_broker_that_drops_what_exceeds_its_limit() {
             if count > 100 { Reaction::Ignore } else { Reaction::Take }
         });
         assert_eq!(taken, (0..2000).map(|number| number.to_string()).collect::<Vec<_>>());
-        assert_eq!((dropped, rig.discarded.len()), (10, 0));
+        // One window is lost and repeated, before the rate is known.
+        assert_eq!((dropped, rig.discarded.len()), (window, 0));
         assert!(rig.now.running < 40 * SECOND);
     }
 }

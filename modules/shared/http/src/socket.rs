@@ -1,19 +1,20 @@
 //! A TCP connection with or without TLS. No call waits: it names its pollables for the loop.
-//!
-//! The node's `wasi:http` is not used, because it has neither a CA nor a client certificate for a single server.
 
 use std::io;
 
 use sampan_guest::net::{Pollable, Streams, TlsSession};
 use wasip2::io::streams::StreamError;
+use wasip2::sockets::tcp::ShutdownType;
 
-/// The most bytes of one read or write.
+/// The most bytes of one read, and of one write with TLS.
 const CHUNK_BYTES: usize = 16 << 10;
+/// The most bytes of one write without TLS. The kernel must be able to take them when the connection is dropped.
+const PLAIN_BYTES: usize = 48 << 10;
 
 pub struct Socket {
     streams: Streams,
     pub tls: Option<TlsSession>,
-    /// The bytes that the stream has not taken yet.
+    /// The output of TLS that the stream has not taken yet.
     unsent: Vec<u8>,
 }
 
@@ -46,24 +47,29 @@ impl Socket {
 
     /// Writes what TLS has to say, and as many of the bytes as the stream takes. Returns their number.
     pub fn write(&mut self, bytes: &[u8]) -> Result<usize, Ended> {
-        let mut taken = 0;
-        for chunk in bytes.chunks(CHUNK_BYTES) {
-            if !self.flush()? {
-                break;
-            }
+        let mut rest = bytes;
+        while let room @ 1.. = self.write_unsent()?
+            && !rest.is_empty()
+        {
+            let most = if self.tls.is_some() { CHUNK_BYTES } else { room.min(PLAIN_BYTES) };
+            let (chunk, after) = rest.split_at_checked(most).unwrap_or((rest, &[]));
             match &mut self.tls {
                 Some(tls) if !tls.is_established() => break,
                 Some(tls) => tls.send(chunk).map_err(Ended::Tls)?,
-                None => self.unsent.extend_from_slice(chunk),
+                None => self.streams.output.write(chunk)?,
             }
-            taken += chunk.len();
+            rest = after;
         }
-        self.flush()?;
-        Ok(taken)
+        Ok(bytes.len() - rest.len())
     }
 
     /// Returns whether the stream has passed everything on.
     pub fn flush(&mut self) -> Result<bool, Ended> {
+        Ok(self.write_unsent()? > 0)
+    }
+
+    /// Returns how many more bytes the stream takes.
+    fn write_unsent(&mut self) -> Result<usize, Ended> {
         if let Some(tls) = &mut self.tls {
             self.unsent.extend(tls.take_output());
         }
@@ -72,13 +78,22 @@ impl Socket {
             return Err(Ended::Closed);
         }
         loop {
-            let room = self.streams.output.check_write()?;
+            let room = self.streams.output.check_write()?.try_into().unwrap_or(usize::MAX);
             if room == 0 || self.unsent.is_empty() {
-                return Ok(room > 0);
+                return Ok(room);
             }
-            let count = room.min(self.unsent.len() as u64) as usize;
+            let count = self.unsent.len().min(room);
             self.streams.output.write(self.unsent.drain(..count).as_slice())?;
         }
+    }
+
+    /// Tells the peer that nothing more is sent. The last [`Socket::flush`] must have passed everything on.
+    pub fn finish(&mut self) -> Result<(), Ended> {
+        if let Some(tls) = &mut self.tls {
+            tls.close();
+            self.flush()?;
+        }
+        self.streams.socket.shutdown(ShutdownType::Send).map_err(|_| Ended::Closed)
     }
 
     pub fn readable(&self) -> Pollable {

@@ -4,10 +4,28 @@ use std::fmt::Write as _;
 
 use httparse::Status;
 
-use super::{Request, Response, is_managed};
+use crate::body::{Body, BodyError, MAX_HEAD_BYTES};
 
-pub const MAX_HEAD_BYTES: usize = 16 << 10;
 const MAX_HEADERS: usize = 64;
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Request {
+    pub method: String,
+    /// `localhost` if the request names none.
+    pub host: String,
+    /// The path with the query.
+    pub target: String,
+    /// The names are in lower case.
+    pub headers: Vec<(String, String)>,
+    pub body: Vec<u8>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Response {
+    pub status: u16,
+    pub headers: Vec<(String, String)>,
+    pub body: Vec<u8>,
+}
 
 /// Reads the requests of one connection.
 #[derive(Default)]
@@ -15,22 +33,13 @@ pub struct Parser {
     /// The bytes that have not been parsed.
     pub input: Vec<u8>,
     /// A request whose body is incomplete, and what comes next.
-    partial: Option<(Request, Expected)>,
+    partial: Option<(Request, Body)>,
     /// Whether the client waits for `100 Continue`.
     pub expects_continue: bool,
     /// Whether the connection ends after the response to the last request.
     pub is_last: bool,
     /// Whether that response has no body.
     is_head: bool,
-}
-
-#[derive(Clone, Copy)]
-enum Expected {
-    Body(usize),
-    ChunkSize,
-    Chunk(usize),
-    ChunkEnd,
-    Trailer,
 }
 
 impl Parser {
@@ -44,42 +53,18 @@ impl Parser {
             self.partial = self.take_head()?;
         }
         let Some((Request { body, .. }, expected)) = &mut self.partial else { return Ok(None) };
-        loop {
-            *expected = match *expected {
-                Expected::Body(left) | Expected::Chunk(left) if left > max_body_bytes - body.len() => {
-                    return Err(413);
-                }
-                Expected::Body(0) => break,
-                Expected::Chunk(0) => Expected::ChunkEnd,
-                _ if self.input.is_empty() => return Ok(None),
-                Expected::Body(left) => Expected::Body(left - transfer(&mut self.input, body, left)),
-                Expected::Chunk(left) => Expected::Chunk(left - transfer(&mut self.input, body, left)),
-                Expected::ChunkSize | Expected::ChunkEnd | Expected::Trailer => {
-                    let Some(end) = self.input.iter().position(|byte| *byte == b'\n') else {
-                        return if self.input.len() > MAX_HEAD_BYTES { Err(400) } else { Ok(None) };
-                    };
-                    match (*expected, self.input.drain(..=end).as_slice()) {
-                        (Expected::Trailer, b"\r\n") => break,
-                        (Expected::Trailer, _) => Expected::Trailer,
-                        (Expected::ChunkEnd, b"\r\n") => Expected::ChunkSize,
-                        (Expected::ChunkEnd, _) => return Err(400),
-                        (_, line) => match httparse::parse_chunk_size(line) {
-                            Ok(Status::Complete((_, 0))) => Expected::Trailer,
-                            Ok(Status::Complete((_, size))) => {
-                                Expected::Chunk(size.try_into().unwrap_or(usize::MAX))
-                            }
-                            _ => return Err(400),
-                        },
-                    }
-                }
-            };
+        match expected.read(&mut self.input, body, max_body_bytes) {
+            Ok(true) => {}
+            Ok(false) => return Ok(None),
+            Err(BodyError::Malformed) => return Err(400),
+            Err(BodyError::Oversized) => return Err(413),
         }
         self.expects_continue = false;
         self.input.shrink_to_fit();
         Ok(self.partial.take().map(|(request, _)| request))
     }
 
-    fn take_head(&mut self) -> Result<Option<(Request, Expected)>, u16> {
+    fn take_head(&mut self) -> Result<Option<(Request, Body)>, u16> {
         let mut fields = [httparse::EMPTY_HEADER; MAX_HEADERS];
         let mut head = httparse::Request::new(&mut fields);
         let length = match head.parse(&self.input) {
@@ -100,11 +85,11 @@ impl Parser {
                 .collect()
         };
         let expected = match (values("transfer-encoding").as_slice(), values("content-length").as_slice()) {
-            ([], []) => Expected::Body(0),
+            ([], []) => Body::Bytes(0),
             ([], [length]) if !length.is_empty() && length.bytes().all(|byte| byte.is_ascii_digit()) => {
-                Expected::Body(length.parse().unwrap_or(usize::MAX))
+                Body::Bytes(length.parse().unwrap_or(usize::MAX))
             }
-            ([coding], []) if coding == "chunked" => Expected::ChunkSize,
+            ([coding], []) if coding == "chunked" => Body::ChunkSize,
             _ => return Err(400),
         };
         let (method, path) = (head.method.unwrap_or_default().to_owned(), head.path.unwrap_or_default());
@@ -118,14 +103,14 @@ impl Parser {
         self.is_last =
             head.version == Some(0) || values("connection").iter().any(|value| value.contains("close"));
         (self.expects_continue, self.is_head) = (values("expect") == ["100-continue"], method == "HEAD");
-        let request = Request { method, url: format!("http://{host}{path}"), headers, body: Vec::new() };
+        let request = Request { method, host, target: path.to_owned(), headers, body: Vec::new() };
         self.input.drain(..length);
         Ok(Some((request, expected)))
     }
 
     /// The bytes of the response to the last request.
-    pub fn encode(&self, Response { status, headers, body }: &Response) -> Vec<u8> {
-        let mut head = format!("HTTP/1.1 {status} {}\r\n", reason(*status));
+    pub fn encode(&self, Response { status, headers, mut body }: Response) -> Vec<u8> {
+        let mut head = format!("HTTP/1.1 {status} {}\r\n", reason(status));
         let breaks_line = |text: &String| text.contains(['\r', '\n']);
         for (name, value) in headers
             .iter()
@@ -138,7 +123,13 @@ impl Parser {
             let _ = write!(head, "content-length: {}\r\n", body.len());
         }
         head += if self.is_last { "connection: close\r\n\r\n" } else { "\r\n" };
-        [head.as_bytes(), if has_body && !self.is_head { body } else { &[] }].concat()
+        if !has_body || self.is_head {
+            return head.into_bytes();
+        }
+        // A large body is not held twice.
+        body.reserve_exact(head.len());
+        body.splice(..0, head.into_bytes());
+        body
     }
 
     /// Frees what was read of a refused request, and makes it the last.
@@ -147,7 +138,21 @@ impl Parser {
     }
 }
 
+impl Request {
+    /// The path without the query.
+    pub fn path(&self) -> &str {
+        self.target.split('?').next().unwrap_or_default()
+    }
+}
+
 impl Response {
+    /// Metrics in the text format of Prometheus.
+    pub fn metrics(text: String) -> Self {
+        let headers =
+            vec![("content-type".to_owned(), "text/plain; version=0.0.4; charset=utf-8".to_owned())];
+        Self { status: 200, headers, body: text.into_bytes() }
+    }
+
     /// A response that only names its status.
     pub fn plain(status: u16) -> Self {
         let headers = vec![("content-type".to_owned(), "text/plain".to_owned())];
@@ -155,17 +160,20 @@ impl Response {
     }
 }
 
-fn transfer(input: &mut Vec<u8>, body: &mut Vec<u8>, most: usize) -> usize {
-    let length = most.min(input.len());
-    body.extend(input.drain(..length));
-    length
+/// Whether a header describes the connection or the framing, which are not the application's.
+pub fn is_managed(name: &str) -> bool {
+    let managed = ["connection", "content-length", "keep-alive", "transfer-encoding", "upgrade"];
+    managed.iter().any(|managed| name.eq_ignore_ascii_case(managed))
 }
 
 fn reason(status: u16) -> &'static str {
     match status {
         200 => "OK",
         400 => "Bad Request",
+        401 => "Unauthorized",
+        403 => "Forbidden",
         404 => "Not Found",
+        405 => "Method Not Allowed",
         413 => "Content Too Large",
         431 => "Request Header Fields Too Large",
         500 => "Internal Server Error",
@@ -183,9 +191,9 @@ mod tests {
         let (mut parser, mut requests) = (Parser::default(), Vec::new());
         for bytes in text.as_bytes().chunks(if text.len() > 1000 { 1000 } else { 1 }) {
             parser.input.extend(bytes);
-            requests.extend(
-                parser.take(10)?.map(|request| format!("{} {}", request.url, request.body.escape_ascii())),
-            );
+            requests.extend(parser.take(10)?.map(|request| {
+                format!("{}{} {}", request.host, request.target, request.body.escape_ascii())
+            }));
         }
         Ok(requests)
     }
@@ -194,10 +202,7 @@ mod tests {
     fn requests_follow_each_other_with_both_framings() {
         let text = "GET /a?b HTTP/1.1\r\nHost: h:1\r\n\r\nPOST /b HTTP/1.1\r\nContent-Length: 10\r\n\r\n0123456789\
                     PUT /c HTTP/1.1\r\nTransfer-Encoding: Chunked\r\n\r\n2;x\r\nab\r\n1\r\nc\r\n0\r\nT: v\r\n\r\n";
-        assert_eq!(
-            parse(text).unwrap(),
-            ["http://h:1/a?b ", "http://localhost/b 0123456789", "http://localhost/c abc"]
-        );
+        assert_eq!(parse(text).unwrap(), ["h:1/a?b ", "localhost/b 0123456789", "localhost/c abc"]);
     }
 
     #[test]
@@ -207,6 +212,7 @@ mod tests {
             ("Content-Length: 99999999999999999999999\r\n\r\n", 413),
             ("Transfer-Encoding: chunked\r\n\r\n6\r\nabcdef\r\n5\r\n", 413),
             ("Transfer-Encoding: chunked\r\n\r\n1\r\nab\r\n", 400),
+            (&format!("Transfer-Encoding: chunked\r\n\r\n1;{}\r\n", "a".repeat(MAX_HEAD_BYTES)), 400),
             ("Transfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n", 400),
             ("Content-Length: 1\r\nContent-Length: 2\r\n\r\n", 400),
             ("Content-Length: +1\r\n\r\n", 400),
@@ -219,12 +225,12 @@ mod tests {
     }
 
     #[test]
-    fn the_script_cannot_change_the_framing_of_a_response() {
+    fn the_application_cannot_change_the_framing_of_a_response() {
         let mut parser = Parser { input: b"HEAD / HTTP/1.0\r\n\r\n".to_vec(), ..Parser::default() };
         parser.take(0).unwrap().unwrap();
-        let headers = [("content-length", "1"), ("a", "b\r\nc: d"), ("e", "f")]
+        let headers = [("Content-Length", "1"), ("a", "b\r\nc: d"), ("e", "f")]
             .map(|(name, value)| (name.into(), value.into()));
-        let bytes = parser.encode(&Response { status: 200, headers: headers.into(), body: b"abc".to_vec() });
+        let bytes = parser.encode(Response { status: 200, headers: headers.into(), body: b"abc".to_vec() });
         assert_eq!(bytes, b"HTTP/1.1 200 OK\r\ne: f\r\ncontent-length: 3\r\nconnection: close\r\n\r\n");
     }
 }

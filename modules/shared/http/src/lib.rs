@@ -1,0 +1,13 @@
+//! The HTTP/1.1 server of the built-in images, with whole bodies, for a program with its own loop. No call waits.
+
+mod body;
+#[cfg(test)]
+mod fuzz;
+mod server;
+mod socket;
+mod wire;
+
+pub use self::body::{Body, BodyError, MAX_HEAD_BYTES};
+pub use self::server::{ConnectionId, Limits, Server, listen};
+pub use self::socket::{Ended, Socket};
+pub use self::wire::{Request, Response, is_managed};
