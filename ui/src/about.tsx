@@ -5,12 +5,14 @@ import { ClaimStorage } from "./claim";
 import { age } from "./figures";
 import { useClock } from "./hooks";
 import { Kept } from "./kept";
+import { KeptData } from "./kept-data";
 import { SITE_LABEL, claims, configMaps, controllerOf, cronJobs, findKind, isKind, jobs, nodes, podSelector, pods, sites } from "./kinds";
 import { Links, hasLinks, useEntrances } from "./links";
 import { List } from "./list";
 import { NodeProblems, StandIn } from "./node";
 import { Card, type Fact, Facts, Notice, ObjectLink } from "./parts";
 import { Containers, Volumes, podState } from "./pod";
+import { SiteProblems } from "./problems";
 import { Readiness, useVerdicts } from "./readiness";
 import { Rollout } from "./rollout";
 import { siteFacts } from "./sites";
@@ -59,6 +61,8 @@ export function About({ target, object, all }: { target: ObjectRef; object: Json
         {hasLinks(kind) && <Links kind={kind} object={object} entrances={entrances} />}
       </Card>
       {isKind(kind, nodes) && <NodeProblems node={object} />}
+      {isKind(kind, nodes) && <KeptData node={object} />}
+      {isKind(kind, sites) && <SiteProblems all={all} site={object} />}
       {isKind(kind, claims) && <ClaimStorage claim={object} />}
       <UsageCharts usage={usage} />
       {isPod && <Containers pod={object} />}

@@ -29,6 +29,8 @@ export const releases = { ...builtIn("sampan.dev", "Release"), namespaced: false
 export const siteReleases = builtIn("sampan.dev", "SiteRelease");
 export const delegations = { ...builtIn("sampan.dev", "Delegation"), namespaced: false };
 export const plans = { ...builtIn("sampan.dev", "Plan"), namespaced: false };
+export const snapshotSchedules = { ...builtIn("sampan.dev", "SnapshotSchedule"), namespaced: false };
+export const snapshotFiles = { ...builtIn("sampan.dev", "SnapshotFile"), namespaced: false };
 export const sites = { ...builtIn("sampan.dev", "Site"), namespaced: false };
 
 /** The label of a node that names its site. */

@@ -1,45 +1,38 @@
 // The overview of the cluster: its nodes with their usage, and the pods with their states.
 import { type Json, type Kind, list, path } from "./api";
+import { Backups } from "./backups";
 import { UsageCharts } from "./chart";
 import { newestFirst } from "./events";
 import { amount, bytes, cores } from "./figures";
 import { usePoll, useWatch } from "./hooks";
 import { KeptObjects } from "./kept";
-import { ROLLOUT_KINDS, SITE_LABEL, events, findKind, isFinished, isMetered, leases, nodes, objectKey, pods, releases, sites } from "./kinds";
+import { SITE_LABEL, events, findKind, isFinished, isMetered, leases, nodes, objectKey, pods, releases, sites } from "./kinds";
 import { NodeBadges } from "./node";
 import { Bar, Card, Loading, Problem, address } from "./parts";
-import { Readiness, type Verdict, explanation, useVerdicts } from "./readiness";
+import { Problems } from "./problems";
+import { Readiness, useVerdicts } from "./readiness";
 import { Releases } from "./releases";
 import { SiteCounts } from "./sites";
 import { useUsage } from "./usage";
 
-/** The largest number of workloads and pods that are listed as not ready. */
-const LIMIT = 20;
 const WARNINGS = 8;
 /** Leases change every few seconds, so a watch would send more than this poll. */
 const TRAFFIC_INTERVAL = 30_000;
 
-function useObjects(kind: Kind, namespace: string, labelSelector?: string, failedPods?: string) {
+function useObjects(kind: Kind, namespace: string, labelSelector?: string) {
   const { items, error } = useWatch({ kind, namespace, labelSelector });
-  return { kind, items, error, verdicts: useVerdicts({ kind, namespace, labelSelector }, items, failedPods) };
+  return { kind, items, error, verdicts: useVerdicts({ kind, namespace, labelSelector }, items) };
 }
 
 export function Overview({ all, namespace }: { all: Kind[]; namespace: string }) {
   const { items, error, verdicts } = useObjects(pods, namespace);
-  const failedPods = (verdicts?.all ?? []).flatMap(({ state, name }) => (state === "Failed" ? [name] : [])).join();
-  // A workload that is not ready may have no pod that could show it.
-  const workloads = ROLLOUT_KINDS.map((kind) => useObjects(kind, namespace, undefined, failedPods));
   const releaseItems = useWatch({ kind: releases, namespace: "" }).items;
   const siteItems = useWatch({ kind: sites, namespace: "" }).items;
   if (!items) return error ? <Problem error={error} /> : <Loading />;
   const ended = (pod: Json) => pod.status?.phase === "Succeeded";
-  const notReady = [...workloads, { kind: pods, verdicts }].flatMap(({ kind, verdicts }) =>
-    (verdicts?.all ?? []).filter(({ cause }) => cause).map((verdict) => ({ kind, verdict })),
-  );
-  const problems = (verdicts?.all ?? []).filter(({ problem }) => problem).map((verdict) => ({ kind: pods, verdict }));
   const counts = {
     Running: verdicts && items.filter((pod) => !ended(pod) && verdicts.of(pod)?.state === "Ready").length,
-    "Not ready": verdicts && notReady.filter(({ kind }) => kind === pods).length,
+    "Not ready": verdicts && verdicts.all.filter(({ cause }) => cause).length,
     Ended: items.filter(ended).length,
   };
   return (
@@ -53,34 +46,14 @@ export function Overview({ all, namespace }: { all: Kind[]; namespace: string })
           </a>
         ))}
       </div>
+      <Problems all={all} namespace={namespace} trigger={items} />
       <SiteCounts items={siteItems} />
       <Releases items={releaseItems} />
       <KeptObjects all={all} namespace={namespace} releases={releaseItems} />
-      <Troubles title="Not ready" objects={notReady} />
-      <Troubles title="Problems" objects={problems} />
+      <Backups />
       <Nodes running={items.filter((pod) => !isFinished(pod))} />
       <Warnings all={all} namespace={namespace} />
     </>
-  );
-}
-
-function Troubles({ title, objects }: { title: string; objects: { kind: Kind; verdict: Verdict }[] }) {
-  if (!objects.length) return null;
-  return (
-    <Card title={title}>
-      {objects.slice(0, LIMIT).map(({ kind, verdict }) => (
-        <div key={address.object(kind, verdict.namespace, verdict.name)}>
-          <div class="flex flex-wrap items-center gap-2">
-            <a class="link link-hover font-medium break-all" href={address.object(kind, verdict.namespace, verdict.name)}>
-              {kind.kind} {verdict.name}
-            </a>
-            <Readiness verdict={verdict} />
-            <span class="text-sm opacity-60">{verdict.namespace}</span>
-          </div>
-          <div class="text-sm break-words opacity-70">{explanation(verdict)}</div>
-        </div>
-      ))}
-    </Card>
   );
 }
 

@@ -1,5 +1,4 @@
 // Whether objects are ready. The program that serves this page decides that; the page only shows its verdicts.
-import { useMemo } from "preact/hooks";
 import { type Json, get, query, selectFields } from "./api";
 import { usePoll } from "./hooks";
 import { ROLLOUT_KINDS, isKind, replicaSets } from "./kinds";
@@ -29,23 +28,19 @@ export class Verdicts {
   }
 }
 
-/**
- * The verdicts about a source's objects, requested again when its watched `items` change; nothing while unknown. A view
- * that watches the pods passes the names of the `failedPods`, which spares the server the polls for ready workloads.
- */
-export function useVerdicts(source: Source, items: unknown, failedPods?: string): Verdicts | undefined {
+/** The verdicts about a source's objects, requested again when its watched `items` change; nothing while unknown. */
+export function useVerdicts(source: Source, items: unknown): Verdicts | undefined {
   const { kind, namespace, name, labelSelector, fieldSelector } = source;
   const within = kind.namespaced && namespace ? `/${encodeURIComponent(namespace)}` : "";
   const selectors = query({ labelSelector, fieldSelector: name ? selectFields({ "metadata.name": name }) : fieldSelector });
   const url = `/ui/readiness/${kind.group || "core"}/${kind.version}/${kind.plural}${within}${selectors}`;
   const isPassive = !kind.group && PASSIVE.includes(kind.plural);
-  const readyInterval = failedPods === undefined && isKind(kind, ...ROLLOUT_KINDS, replicaSets) ? WORKLOAD_INTERVAL : Infinity;
-  const trigger = useMemo(() => ({}), [items, failedPods]);
+  const readyInterval = isKind(kind, ...ROLLOUT_KINDS, replicaSets) ? WORKLOAD_INTERVAL : Infinity;
   return usePoll({
     key: items && !isPassive ? url : "",
     load: async (signal) => new Verdicts((await get(url, signal)).items),
     interval: ({ all }) => (kind.group && all.some(({ cause }) => cause) ? CAUSE_INTERVAL : readyInterval),
-    trigger,
+    trigger: items,
   }).value;
 }
 

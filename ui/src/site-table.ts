@@ -7,7 +7,7 @@ const statusOf = (site: Json): Json => site.status ?? {};
 
 /** From the worst to the best, with their colours. */
 const STATES = { Cloned: "badge-error", Offline: "badge-neutral", Partial: "badge-warning", Empty: "badge-ghost", Online: "badge-success" };
-const HEALTHS = { Failed: "badge-error", NotReady: "badge-warning", Unknown: "badge-ghost", Ready: "badge-success" };
+const HEALTHS = { Failed: "badge-error", NotReady: "badge-warning", Degraded: "badge-info", Unknown: "badge-ghost", Ready: "badge-success" };
 
 function plain(name: string, field: string): ListColumn {
   return { name, text: (site) => statusOf(site)[field] ?? "" };
@@ -36,6 +36,7 @@ export const GROUPS: Record<string, (status: Json) => boolean> = {
   Online: ({ state }) => ["Online", "Partial", "Cloned"].includes(state),
   Offline: ({ state }) => state === "Offline",
   "Not ready": ({ health }) => ["Failed", "NotReady"].includes(health),
+  Degraded: ({ health }) => health === "Degraded",
   "Data cap": ({ dataCap }) => Boolean(dataCap),
   Cloned: ({ state }) => state === "Cloned",
 };

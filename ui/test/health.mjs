@@ -64,7 +64,7 @@ export async function nodes({ page, step, sees, open, show, link, api, path, nam
 }
 
 /** @param {import("./session.mjs").Session} session */
-export async function problems({ page, step, sees, open, show, link, api, path }) {
+export async function problems({ page, step, sees, open, show, api, path }) {
   const message = "meter <b>7</b> sends no readings; check its cable";
   /** @param {string} code */
   const script = (code) => ({ data: { "main.js": `import { problems } from "sampan";\n${code}\nexport const http = () => new Response("ok");\n` } });
@@ -97,16 +97,15 @@ export async function problems({ page, step, sees, open, show, link, api, path }
   });
   await step("problem-settings-overview", async () => {
     await open("Overview");
-    await card("Not ready").getByRole("link", { name: "Deployment rules" }).waitFor();
-    await card("Not ready").getByRole("link", { name: /^Pod rules-/ }).waitFor();
+    await card("Problems").getByText("InvalidSettings").waitFor();
+    await card("Problems").getByRole("link", { name: /^Pod rules-/ }).waitFor();
   });
   await step("problem-ends-and-returns", async () => {
     await api("PATCH", path("configmaps/rules"), script(""));
-    await link("Deployment rules").waitFor({ state: "detached" });
-    await eventually(async () => assert.equal(await card("Problems").or(card("Not ready")).getByText(/rules/).count(), 0));
+    await eventually(async () => assert.equal(await card("Problems").getByText(/rules/).count(), 0));
     await sees("Nodes");
     await api("PATCH", path("configmaps/rules"), script("no script again"));
-    await link("Deployment rules").waitFor();
+    await card("Problems").getByText("InvalidSettings").waitFor();
   });
   await api("DELETE", path("deployments/rules", "apps"));
 }

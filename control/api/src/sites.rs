@@ -20,6 +20,8 @@ pub const HOLD: &str = "sampan.dev/hold-updates";
 pub const CAUGHT_UP: &str = "sampan.dev/caught-up-at";
 /// What precedes a Release's name in the annotation of that namespace that pins the site to a version.
 pub const PIN_PREFIX: &str = "pin.sampan.dev/";
+/// The same for the annotation with the version by which a site is ahead of a restored database.
+pub const AHEAD_PREFIX: &str = "ahead.sampan.dev/";
 
 /// The site that the labels of a Node or a Namespace name.
 pub fn site_of(labels: Option<&BTreeMap<String, String>>) -> Option<&str> {

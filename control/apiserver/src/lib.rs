@@ -49,10 +49,11 @@ mod warnings;
 mod webhook;
 
 pub use admission::IsWasm;
+pub use audit::HEALTH_USER;
 pub use audit::ON_THE_SPOT;
 pub use auth::{
     Attributes, Authorizer, BuiltInAuthorizer, Decision, KEY_EXTRA, Revocations, SITE_VERSIONS_PATH,
-    UserInfo, revoked,
+    StaticTokenError, StaticTokens, UserInfo, revoked,
 };
 pub use body::Body;
 pub use discovery::HealthCheck;
@@ -61,6 +62,7 @@ pub use enrolled::{ASSIGNED_LABELS, CLUSTER_FACTS, LABELS_APPLIED, NODE_PARTS};
 pub use filters::take_websocket_token;
 pub use nodes::{NodeConnector, NodeError, PodDeleter, PodDeletion};
 pub use oidc::OidcSettings;
+pub use server::listener::renew as renew_certificates;
 pub use server::{
     ApiServer, Config, DEFAULT_ISSUER, Handover, LocalService, Mode, ServerError, certificate_user,
 };

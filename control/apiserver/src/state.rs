@@ -32,8 +32,8 @@ use crate::server::LocalService;
 use crate::summaries::SummaryCache;
 use crate::webhook::WebhookClient;
 
-/// More metrics, as Prometheus' text. Called for each scrape; must not block.
-pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
+/// More metrics, as Prometheus' text. Called for each scrape.
+pub type RenderMetrics = Arc<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
 
 /// Returns the web page at a path, or `None` if there is none. Everyone may read these pages. Must not block.
 pub type Pages = Arc<dyn Fn(&str) -> Option<Response<Body>> + Send + Sync>;
@@ -79,6 +79,7 @@ pub(crate) struct ServerState {
     pub(crate) tokens: TokenAuthority,
     /// Verifies the id tokens of an OpenID Connect issuer, if one is configured.
     pub(crate) oidc: Option<Oidc>,
+    pub(crate) static_tokens: crate::auth::StaticTokens,
     pub(crate) audit: Option<AuditLog>,
     pub(crate) nodes: Option<Arc<dyn NodeConnector>>,
     /// Present in a server over a node's copy.
@@ -112,7 +113,7 @@ impl ServerState {
         token: &str,
         audiences: &[String],
     ) -> Result<(UserInfo, Vec<String>), BearerTokenError> {
-        // Bootstrap tokens and id tokens are valid only for the audiences of this server.
+        // Static tokens, bootstrap tokens and id tokens are valid only for the audiences of this server.
         let held = || {
             let own = self.tokens.audiences();
             if audiences.is_empty() {
@@ -121,6 +122,9 @@ impl ServerState {
             let held: Vec<String> = own.iter().filter(|own| audiences.contains(own)).cloned().collect();
             if held.is_empty() { Err(BearerTokenError::Audience) } else { Ok(held) }
         };
+        if let Some(user) = self.static_tokens.user(token) {
+            return Ok((user.clone(), held()?));
+        }
         if let Some(parts) = bootstrap_parts(token) {
             return Ok((bootstrap_user(&self.objects, parts, jiff::Timestamp::now()).await?, held()?));
         }

@@ -8,7 +8,7 @@
 //! with one of these digests is replaced by the digest's position in the body.
 //!
 //! A view is part of a selection. A server keeps no state for a node beyond the watch itself, so any server can respond
-//! after any outage. `docs/link-traffic.md` has the details.
+//! after any outage. `ARCHITECTURE.md` lists the parameters.
 
 use std::collections::HashMap;
 use std::sync::Arc;

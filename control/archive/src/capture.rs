@@ -58,7 +58,8 @@ impl Capture<'_> {
     /// # Errors
     /// Those of the directory and of the sink, and when the machine has no memory for the number of files.
     pub fn run(&self, sink: &mut dyn Sink) -> io::Result<Report> {
-        let memory = BUFFER_MEMORY + ID_MEMORY * measure(self.directory).entries;
+        let size = measure(self.directory);
+        let memory = BUFFER_MEMORY + ID_MEMORY * size.entries + crate::revisions::memory(size.bytes);
         let lease = Budget::default().acquire_blocking(Consumer::Files, memory, LEASE_TIMEOUT);
         let _lease =
             lease.map_err(|refusal| io::Error::other(format!("it has too many files: {refusal}")))?;
@@ -105,7 +106,8 @@ impl Capture<'_> {
             let mut spool = Spool::create(work, reserve)?;
             let report = self.send_moment(sent, &mut spool, self.hold, held)?;
             spool.entries.0.flush()?;
-            if report.is_consistent || attempt == ATTEMPTS {
+            // After such a hold the writers were let go, and would be again.
+            if report.is_consistent || attempt == ATTEMPTS || *held >= MAX_HOLD {
                 return Ok((spool, report));
             }
             attempt += 1;

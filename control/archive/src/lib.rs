@@ -14,8 +14,10 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files"))]
 
 mod capture;
+mod contents;
 pub mod frame;
 mod record;
+mod revisions;
 mod staging;
 mod stream;
 mod system;
@@ -24,7 +26,9 @@ mod tests;
 mod walk;
 
 pub use capture::{Capture, Hold, HoldWrites};
+pub use contents::{Pruned, Unused};
 pub use record::{ContentId, Entry, Record, Report, Sink, Size};
+pub use revisions::Revisions;
 pub use staging::{MIN_RESERVE, Staging, check_room, replace, supports_reflinks};
 pub use stream::{Encoder, Parser};
 pub use walk::{has_entries, measure};

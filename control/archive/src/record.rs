@@ -7,13 +7,20 @@ use std::os::unix::fs::FileExt as _;
 use serde::{Deserialize, Serialize};
 
 /// How many bytes of a file are read at a time.
-const CHUNK: usize = 64 << 10;
+pub(crate) const CHUNK: usize = 64 << 10;
 /// What a name, and the last bytes of a file, are expected to take on a disk.
 pub(crate) const BLOCK: u64 = 4096;
 
 /// Identifies one state of one file: it is another one after each change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ContentId(pub(crate) [u8; 16]);
+
+impl ContentId {
+    /// The half that all states of one file have in common.
+    pub(crate) fn file(self) -> [u8; 8] {
+        self.0.first_chunk().copied().unwrap_or_default()
+    }
+}
 
 /// A name in the directory. Entries follow each other depth first, and the first is the directory itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +66,13 @@ pub enum Record<'a> {
     End(Report),
     /// The copy has failed with this message.
     Failure(String),
+    /// The content of a file begins as an earlier one, which ceases to exist. Only the bytes that differ follow.
+    Revision {
+        /// The content that it replaces.
+        earlier: ContentId,
+        /// Its own ID.
+        id: ContentId,
+    },
 }
 
 /// serde would otherwise pass each byte by itself.
@@ -115,15 +129,40 @@ pub trait Sink {
     }
 }
 
+impl<S: Sink + ?Sized> Sink for &mut S {
+    fn accept(&mut self, record: &Record<'_>) -> io::Result<()> {
+        (**self).accept(record)
+    }
+
+    fn accept_file(&mut self, id: ContentId, file: &File) -> io::Result<()> {
+        (**self).accept_file(id, file)
+    }
+}
+
 /// Passes a file on as records, without its holes.
 pub(crate) fn send_content(
     id: ContentId,
     file: &File,
     accept: &mut dyn FnMut(&Record<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
-    static ZEROS: [u8; 1024] = [0; 1024];
-
     accept(&Record::Content(id))?;
+    let length = read_chunks(file, &mut |offset, bytes| {
+        if is_hole(bytes) { Ok(()) } else { accept(&Record::Bytes { offset, bytes }) }
+    })?;
+    accept(&Record::Length(length))
+}
+
+/// Whether all bytes are zero.
+pub(crate) fn is_hole(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 1024] = [0; 1024];
+    bytes.chunks(ZEROS.len()).all(|part| ZEROS.starts_with(part))
+}
+
+/// Passes each chunk of a file on with its offset, and returns the file's length.
+pub(crate) fn read_chunks(
+    file: &File,
+    visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
+) -> io::Result<u64> {
     // A file that keeps growing must not be read for ever. It gets another ID anyway.
     let length = file.metadata()?.len();
     let mut buffer = vec![0; usize::try_from(length).map_or(CHUNK, |length| length.min(CHUNK))];
@@ -134,10 +173,8 @@ pub(crate) fn send_content(
         if bytes.is_empty() {
             break;
         }
-        if !bytes.chunks(ZEROS.len()).all(|part| ZEROS.starts_with(part)) {
-            accept(&Record::Bytes { offset, bytes })?;
-        }
+        visit(offset, bytes)?;
         offset += count as u64;
     }
-    accept(&Record::Length(offset))
+    Ok(offset)
 }

@@ -108,6 +108,11 @@ impl Contents {
                 self.open = Some(File::create(self.path(*id))?);
                 self.count(BLOCK)
             }
+            (Record::Revision { earlier, id }, None) => {
+                std::fs::rename(self.path(*earlier), self.path(*id))?;
+                self.open = Some(File::options().write(true).open(self.path(*id))?);
+                Ok(())
+            }
             (Record::Bytes { offset, bytes }, Some(file)) => {
                 file.write_all_at(bytes, *offset)?;
                 self.count(bytes.len() as u64)

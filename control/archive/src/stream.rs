@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use crate::contents::{Census, Unused};
 use crate::frame::{self, Splitter};
 use crate::record::{Record, Report, Sink, Size};
 
@@ -23,7 +24,7 @@ impl<W: Write> Sink for Encoder<W> {
 #[derive(Debug, Default)]
 pub struct Parser {
     splitter: Splitter,
-    size: Size,
+    census: Census,
     report: Option<Report>,
 }
 
@@ -33,7 +34,7 @@ impl Parser {
     /// # Errors
     /// Those of the sink, and when the stream is invalid or reports that its copy has failed.
     pub fn push(&mut self, piece: &[u8], mut sink: Option<&mut dyn Sink>) -> io::Result<()> {
-        let Self { splitter, size, report } = self;
+        let Self { splitter, census, report } = self;
         splitter.push(piece, &mut |tag, payload| {
             if tag != RECORD || report.is_some() {
                 return Err(invalid("it has an unexpected frame"));
@@ -42,9 +43,7 @@ impl Parser {
             match &record {
                 Record::Failure(message) => return Err(io::Error::other(message.clone())),
                 Record::End(end) => *report = Some(*end),
-                Record::Bytes { bytes, .. } => size.bytes += bytes.len() as u64,
-                Record::Entry(_) => size.entries += 1,
-                Record::Content(_) | Record::Length(_) => {}
+                other => census.count(other)?,
             }
             sink.as_mut().map_or(Ok(()), |sink| sink.accept(&record))
         })
@@ -56,9 +55,15 @@ impl Parser {
     /// When the stream has ended too early.
     pub fn finish(&self) -> io::Result<(Report, Size)> {
         match self.report {
-            Some(report) if self.splitter.is_between_frames() => Ok((report, self.size)),
+            Some(report) if self.splitter.is_between_frames() => Ok((report, self.census.size())),
             _ => Err(invalid("it is truncated")),
         }
+    }
+
+    /// The contents that no entry has named. The size of [`Self::finish`] is without them.
+    #[must_use]
+    pub fn unused(&self) -> Unused {
+        self.census.unused()
     }
 }
 

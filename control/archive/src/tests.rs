@@ -168,3 +168,62 @@ fn too_deep_a_directory_and_too_small_a_disk_are_refused() {
         check_room(&temporary.path().join("new"), Size { entries: 1, bytes: 1 << 60 }, 0).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
 }
+
+/// A stream in which `change` comes between two states of the file `db`, and the directory in which that is.
+fn stream_with_change(change: impl Fn(&Path)) -> (Vec<u8>, tempfile::TempDir) {
+    let temporary = tempfile::tempdir().unwrap();
+    let original = temporary.path().join("original");
+    fs::create_dir(&original).unwrap();
+    let bytes: Vec<u8> = (0..3_000_000_u32).map(|number| (number % 251) as u8).collect();
+    fs::write(original.join("db"), bytes).unwrap();
+    let mut encoder = Encoder(Vec::new());
+    let mut sink = Revisions::new(&mut encoder);
+    walk::walk(&original, &[], &mut |found| match found.open()? {
+        Some(file) => sink.accept_file(found.id(), &file),
+        None => Ok(()),
+    })
+    .unwrap();
+    // A file system may have coarse times.
+    std::thread::sleep(Duration::from_millis(20));
+    change(&original.join("db"));
+    Capture { directory: &original, only: &[], work: None, hold: &no_hold }.run(&mut sink).unwrap();
+    (encoder.0, temporary)
+}
+
+#[test]
+fn a_file_that_changes_after_it_was_sent_takes_its_room_once() {
+    fn open(path: &Path) -> File {
+        File::options().write(true).open(path).unwrap()
+    }
+    let replace: fn(&Path) = |path| {
+        fs::write(path.with_extension("new"), vec![5; 2_000_000]).unwrap();
+        fs::rename(path.with_extension("new"), path).unwrap();
+    };
+    type Change = fn(&Path);
+    let cases: [(&str, Change, usize); 5] = [
+        ("append", |path| open(path).write_all_at(b"lantern", 3_000_000).unwrap(), 3_100_000),
+        ("zeros", |path| open(path).write_all_at(&vec![0; 200_000], 65_536).unwrap(), 3_300_000),
+        ("shrink", |path| open(path).set_len(1_500_000).unwrap(), 3_100_000),
+        ("hole", |path| open(path).write_all_at(b"x", 9_000_000).unwrap(), 3_200_000),
+        ("replace", replace, 5_100_000),
+    ];
+    for (name, change, most) in cases {
+        let (stream, temporary) = stream_with_change(change);
+        assert!(stream.len() < most, "{name}: {} bytes", stream.len());
+        let expected = fs::read(temporary.path().join("original/db")).unwrap();
+        let mut survey = Parser::default();
+        survey.push(&stream, None).unwrap();
+        let (_, size) = survey.finish().unwrap();
+        assert!(size.bytes <= expected.len().min(3_200_000) as u64, "{name}: {size:?}");
+
+        let work = temporary.path().join("work");
+        let mut pruned = Pruned::new(Staging::create(&work, 0).unwrap(), survey.unused());
+        let mut parser = Parser::default();
+        for piece in stream.chunks(200_000) {
+            parser.push(piece, Some(&mut pruned)).unwrap();
+            assert!(measure(&work).bytes < 3_300_000, "{name}");
+        }
+        pruned.sink.commit(&temporary.path().join("copy")).unwrap();
+        assert!(fs::read(temporary.path().join("copy/db")).unwrap() == expected, "{name}");
+    }
+}

@@ -52,14 +52,20 @@ impl Found<'_> {
 
     pub(crate) fn id(&self) -> ContentId {
         let Stat { st_dev, st_ino, st_ctime, st_ctime_nsec, st_mtime, st_size, .. } = self.stat;
-        let mut hash = Sha256::new();
-        for number in [st_dev as u64, st_ino as u64, st_ctime as u64, st_ctime_nsec as u64] {
-            hash.update(number.to_le_bytes());
+        let hash = |numbers: &[u64]| {
+            let mut hash = Sha256::new();
+            numbers.iter().for_each(|number| hash.update(number.to_le_bytes()));
+            hash.finalize()
+        };
+        let file = hash(&[st_dev as u64, st_ino as u64]);
+        // FAT has no time of change. The inode is in here too, so that changes of two files never cancel out in a sum.
+        let state =
+            hash(&[st_ino as u64, st_ctime as u64, st_ctime_nsec as u64, st_mtime as u64, st_size as u64]);
+        let mut id = [0; 16];
+        for (byte, hashed) in id.iter_mut().zip(file.iter().take(8).chain(&state)) {
+            *byte = *hashed;
         }
-        // FAT has no time of change.
-        hash.update((st_mtime as u64).to_le_bytes());
-        hash.update((st_size as u64).to_le_bytes());
-        ContentId(hash.finalize().first_chunk().copied().unwrap_or_default())
+        ContentId(id)
     }
 
     pub(crate) fn entry(&self, kind: Kind) -> Entry {

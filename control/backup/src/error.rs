@@ -37,6 +37,18 @@ pub enum BackupError {
         /// Path or address.
         at: String,
     },
+    /// The disk of the directory is missing, so nothing was written.
+    #[error("no disk is mounted at {}", .mount_point.display())]
+    NotMounted {
+        /// Where it is expected.
+        mount_point: std::path::PathBuf,
+    },
+    /// The parts no longer belong to the snapshot before them. Nothing of the backup was kept, and a new one may succeed.
+    #[error("{why}")]
+    Outdated {
+        /// What has changed.
+        why: String,
+    },
     /// A file or directory could not be read or written.
     #[error("{operation}")]
     Io {

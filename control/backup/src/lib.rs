@@ -17,13 +17,18 @@ mod schedule;
 mod secret;
 mod settings;
 
-pub use destination::{Bucket, BucketLookup, BucketSettings, Destination, Existing, Location, PlainHttp};
+pub use destination::{
+    Bucket, BucketLookup, BucketSettings, DataPlan, Destination, Existing, Location, PlainHttp,
+    UploadChecksum,
+};
 pub use error::BackupError;
 pub use format::{Piece, Shape, Summary};
 pub use key_files::KeyFiles;
 pub use name::BackupName;
 pub use open::{Contents, Listed, PartsReader, list, open, open_stream, status, status_stream};
-pub use save::{Origin, Parts, SaveOptions, Seal, save, save_stream, save_with_parts};
-pub use schedule::{Clock, KeySource, PartsSource, Retention, Runner, Schedule, retain};
+pub use save::{Attempt, Origin, Parts, SaveOptions, Seal, save, save_stream, save_with_parts};
+pub use schedule::{
+    Catalog, Clock, KeySource, Observer, Outcome, PartsSource, Retention, Runner, Schedule, Stored,
+};
 pub use secret::{Cost, Passphrase, Secret};
 pub use settings::{Environment, S3Text, Settings, SettingsText};

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use jiff::Timestamp;
 
-use crate::destination::{Destination, Location};
+use crate::destination::{Destination, Entry, Location};
 use crate::format::{Decoder, HEAD_BYTES, Piece, Purpose, Summary, header};
 use crate::name::BackupName;
 use crate::{BackupError, KeyFiles, Passphrase};
@@ -128,17 +128,18 @@ pub struct Listed {
 /// The backups at a place whose names are those of a schedule, newest first; of all clusters that
 /// keep theirs there.
 pub async fn list(destination: &Destination) -> Result<Vec<Listed>, BackupError> {
-    let mut listed: Vec<_> = destination
-        .entries()
-        .await?
-        .into_iter()
-        .filter_map(|entry| {
-            let BackupName { node, time, revision } = BackupName::parse(&entry.name)?;
-            Some(Listed { name: entry.name, node, time, revision, size: entry.size })
-        })
-        .collect();
+    Ok(scheduled(&destination.entries().await?))
+}
+
+/// The same for entries that were listed already.
+pub(crate) fn scheduled(entries: &[Entry]) -> Vec<Listed> {
+    let describe = |entry: &Entry| {
+        let BackupName { node, time, revision } = BackupName::parse(&entry.name)?;
+        Some(Listed { name: entry.name.clone(), node, time, revision, size: entry.size })
+    };
+    let mut listed: Vec<Listed> = entries.iter().filter_map(describe).collect();
     listed.sort_by(|a, b| (b.time, &b.name).cmp(&(a.time, &a.name)));
-    Ok(listed)
+    listed
 }
 
 /// The id of the cluster that a backup is of, which its first bytes hold; a bare snapshot does not.

@@ -15,8 +15,22 @@ use crate::{BackupError, Destination, KeyFiles};
 /// How much of a snapshot is read at once, and may wait between the store and the file.
 const BUFFER_SIZE: usize = 256 << 10;
 
-/// The parts of a backup. They are asked for only after the snapshot is complete.
-pub type Parts = BoxStream<'static, Piece>;
+/// The parts of a backup. They are asked for only after the snapshot is complete. An error discards the whole backup.
+pub type Parts = BoxStream<'static, Result<Piece, BackupError>>;
+
+/// Whether a backup is begun again if its parts turn out to be [outdated](BackupError::Outdated).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    /// It is.
+    Repeatable,
+    /// It is not, so such parts end as [`Piece::Doubt`].
+    Last,
+}
+
+impl Attempt {
+    /// The attempts of one backup, in order.
+    pub const ALL: [Self; 3] = [Self::Repeatable, Self::Repeatable, Self::Last];
+}
 
 /// The origin of a backup; stands in its header, readable without the passphrase.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,6 +162,7 @@ async fn from_stream(
     let private = private(options)?;
     let (mut header, sealer) = header(options, private.as_deref(), revision).await?;
     header.parts = parts.is_some();
+    header.compressed = header.parts;
     let mut encoder = Encoder::new(header, sealer, private.as_deref().unwrap_or_default())?;
     drop(private);
     encoder.push(&begin)?;
@@ -199,6 +214,7 @@ async fn header(
         seal,
         private,
         parts: false,
+        compressed: false,
     };
     Ok((header, sealer))
 }
@@ -225,7 +241,7 @@ async fn pump(
     while let Some(parts) = &mut parts
         && let Some(piece) = parts.next().await
     {
-        encoder.push_piece(&piece)?;
+        encoder.push_piece(&piece?)?;
         let ready = encoder.ready();
         if !ready.is_empty() {
             sink.write(ready).await?;

@@ -1,10 +1,13 @@
 //! Turns the command line's flags into checked settings; an invalid flag gives an error of one line.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use url::Url;
 
-use crate::destination::{Bucket, BucketLookup, BucketSettings, Destination, Location, PlainHttp};
+use crate::destination::{
+    Bucket, BucketLookup, BucketSettings, DataPlan, Destination, Location, PlainHttp, UploadChecksum,
+};
 use crate::schedule::{Retention, Schedule};
 use crate::secret::{Passphrase, Secret};
 use crate::{BackupError, Seal};
@@ -47,6 +50,10 @@ pub struct S3Text {
     pub ca: Option<PathBuf>,
     /// `--snapshot-s3-insecure`
     pub plain_http: PlainHttp,
+    /// `--snapshot-s3-checksum`
+    pub checksum: UploadChecksum,
+    /// What the traffic counts against.
+    pub data_plan: Option<Arc<dyn DataPlan>>,
 }
 
 /// Looks up a variable of the environment.
@@ -146,6 +153,8 @@ impl S3Text {
             ca: self.ca.clone(),
             plain_http: self.plain_http,
             retry_for: BucketSettings::RETRY_FOR,
+            checksum: self.checksum,
+            data_plan: self.data_plan.clone(),
         };
         Bucket::new(&settings).map(Some).map_err(of("--snapshot-s3"))
     }
@@ -177,6 +186,7 @@ impl S3Text {
             (self.secret_key_file.is_some(), "--snapshot-s3-secret-key-file"),
             (self.ca.is_some(), "--snapshot-s3-ca"),
             (self.plain_http == PlainHttp::Allow, "--snapshot-s3-insecure"),
+            (self.checksum != UploadChecksum::default(), "--snapshot-s3-checksum"),
         ];
         flags.into_iter().find_map(|(given, flag)| given.then_some(flag))
     }

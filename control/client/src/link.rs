@@ -8,6 +8,6 @@ pub struct ApiLink {
     /// The generation up to which answers may have come from a cache: what a client believes the
     /// servers to hold because of an answer from before that generation began may be wrong.
     pub cached_before: u64,
-    /// Whether a server has listed the node's pods in this run. Its change wakes no receiver.
+    /// Whether a server has listed the node's pods in this run, and the node has hidden none of them. Its change wakes no receiver.
     pub has_listed_pods: bool,
 }

@@ -14,7 +14,7 @@ use crate::prune::text;
 use crate::ManifestFootprint;
 
 /// An object with its location in the files.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Manifest {
     /// Where the object is defined.
     pub location: Location,
@@ -23,7 +23,7 @@ pub struct Manifest {
 }
 
 /// An object's location in the files.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Location {
     /// The file's path.
     pub file: PathBuf,

@@ -270,9 +270,17 @@ fn fits(certificate_pem: &str, key: &KeyPair) -> Result<bool, PkiError> {
 
 /// When a certificate (PEM) ends.
 pub fn not_after(certificate_pem: &str) -> Result<Timestamp, PkiError> {
+    validity(certificate_pem).map(|(_, end)| end)
+}
+
+/// When the first certificate in a text (PEM) begins and ends.
+pub fn validity(certificate_pem: &str) -> Result<(Timestamp, Timestamp), PkiError> {
     let der = certificate_der(certificate_pem)?;
-    let seconds = parse(&der)?.validity().not_after.timestamp();
-    Ok(Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX))
+    let certificate = parse(&der)?;
+    let begin =
+        Timestamp::from_second(certificate.validity().not_before.timestamp()).unwrap_or(Timestamp::MIN);
+    let end = Timestamp::from_second(certificate.validity().not_after.timestamp()).unwrap_or(Timestamp::MAX);
+    Ok((begin, end))
 }
 
 /// Whether two thirds of a certificate's life are over, its life being `life`.

@@ -26,7 +26,7 @@ mod stored;
 mod subject;
 mod verifier;
 
-pub use authority::{Identity, Subject, not_after};
+pub use authority::{Identity, Subject, not_after, validity};
 pub use client::ClientCertificate;
 pub use error::PkiError;
 pub use front_proxy::{FRONT_PROXY, FrontProxy};

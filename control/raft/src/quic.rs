@@ -51,6 +51,15 @@ pub(crate) fn purpose(kind: Kind) -> Purpose {
 pub struct QuicPeers {
     endpoint: Endpoint,
     slots: Arc<Mutex<BTreeMap<MemberId, Arc<Slot>>>>,
+    hints: Arc<Mutex<Hints>>,
+}
+
+/// Addresses that are tried after those of a member's record. A wrong one does no harm, since the peer must have the key.
+#[derive(Default)]
+struct Hints {
+    /// The address of any member.
+    seed: Option<String>,
+    members: BTreeMap<MemberId, String>,
 }
 
 impl std::fmt::Debug for QuicPeers {
@@ -62,7 +71,28 @@ impl std::fmt::Debug for QuicPeers {
 impl QuicPeers {
     /// Connects from `endpoint`, whose identity must be that of a server.
     pub fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint, slots: Arc::default() }
+        Self { endpoint, slots: Arc::default(), hints: Arc::default() }
+    }
+
+    /// Sets or removes an address at which one of the members is, whichever that may be.
+    pub fn set_seed(&self, address: Option<String>) {
+        self.hints.lock().seed = address;
+    }
+
+    /// Sets an address at which a member has been seen.
+    pub fn set_hint(&self, member: MemberId, address: String) {
+        self.hints.lock().members.insert(member, address);
+    }
+
+    fn with_hints(&self, member: &Member) -> Member {
+        let mut member = member.clone();
+        let hints = self.hints.lock();
+        for address in hints.members.get(&member.id).into_iter().chain(&hints.seed) {
+            if !member.addresses.contains(address) {
+                member.addresses.push(address.clone());
+            }
+        }
+        member
     }
 
     fn slot(&self, member: MemberId) -> Arc<Slot> {
@@ -71,7 +101,7 @@ impl QuicPeers {
 
     async fn open(&self, to: &Member, mut open: Open) -> Result<Link, PeerError> {
         let member = to.id;
-        let held = self.slot(to.id).connection(&self.endpoint, to).await?;
+        let held = self.slot(to.id).connection(&self.endpoint, &self.with_hints(to)).await?;
         let protocol = held.connection.protocol();
         let version = version_for_protocol(protocol).ok_or_else(|| PeerError::Unreachable {
             member,

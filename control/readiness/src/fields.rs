@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+/// The string at a JSON pointer.
+pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
@@ -14,7 +15,8 @@ pub(crate) fn is_set(object: &Value, pointer: &str) -> bool {
     object.pointer(pointer) == Some(&Value::Bool(true))
 }
 
-pub(crate) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
+/// The elements of the array at a JSON pointer.
+pub fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
     object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
@@ -27,21 +29,23 @@ pub(crate) fn is_deleted(object: &Value) -> bool {
     !text(object, "/metadata/deletionTimestamp").is_empty()
 }
 
-pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+/// The condition of this type.
+pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
     items(object, "/status/conditions").iter().find(|condition| text(condition, "/type") == kind)
 }
 
 /// The condition of this type, if it has this status.
-pub(crate) fn condition_with<'a>(object: &'a Value, kind: &str, status: &str) -> Option<&'a Value> {
+pub fn condition_with<'a>(object: &'a Value, kind: &str, status: &str) -> Option<&'a Value> {
     condition(object, kind).filter(|condition| text(condition, "/status") == status)
 }
 
-pub(crate) fn is(object: &Value, kind: &str) -> bool {
+/// Whether the condition of this type is true.
+pub fn is(object: &Value, kind: &str) -> bool {
     condition_with(object, kind, "True").is_some()
 }
 
 /// The reason and the message of a condition, a status or a container's state; `default` if it has neither.
-pub(crate) fn explain(value: &Value, default: &str) -> String {
+pub fn explain(value: &Value, default: &str) -> String {
     match (text(value, "/reason"), text(value, "/message").trim()) {
         ("", "") => default.to_owned(),
         (one, "") | ("", one) => one.to_owned(),

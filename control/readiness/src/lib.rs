@@ -4,7 +4,7 @@
 //! a caller that waits for success must see the verdict hold for [`SETTLE`] or longer, with no change of [`restarts`].
 //! A [`trial::Trial`] does that.
 
-mod fields;
+pub mod fields;
 pub mod ingresses;
 mod object;
 mod pod;

@@ -34,6 +34,18 @@ impl MemoryPlan {
     pub fn objects(self) -> u64 {
         (self.total.saturating_sub(32 * MIB) / 8).clamp(3 * MIB, 2048 * MIB)
     }
+
+    /// The bytes of changes that a server gathers before it writes them to its tables. Fewer would wear its flash.
+    #[must_use]
+    pub fn store_overlay(self) -> u64 {
+        (self.total / 64).clamp(MIB, 2 * MIB)
+    }
+
+    /// The bytes of its tables that a server caches. A large machine has them in the kernel's cache too.
+    #[must_use]
+    pub fn store_cache(self) -> u64 {
+        (self.total / 128).clamp(MIB / 4, MIB)
+    }
 }
 
 #[cfg(test)]
@@ -47,6 +59,12 @@ mod tests {
         {
             let plan = MemoryPlan::new(machine * MIB);
             assert_eq!((plan.budget() / MIB, plan.objects() / MIB), (budget, objects), "{machine}");
+        }
+        for (machine, overlay, cache) in
+            [(24, 1024, 256), (48, 1024, 384), (96, 1536, 768), (4096, 2048, 1024)]
+        {
+            let plan = MemoryPlan::new(machine * MIB);
+            assert_eq!((plan.store_overlay() >> 10, plan.store_cache() >> 10), (overlay, cache), "{machine}");
         }
     }
 }

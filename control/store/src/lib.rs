@@ -2,7 +2,8 @@
 //!
 //! The model is etcd's: one revision counter, keys in byte order, compare-and-swap
 //! transactions, ranges and watches at a revision, compaction. Nothing here knows
-//! Kubernetes types; values are opaque. Only the API server uses this crate.
+//! Kubernetes types; values are opaque. Only the API server uses it.
+//! A node's [`journal`] shares the code of its log, and nothing else.
 //!
 //! [`MemoryStore`] and [`Machine`] share one state machine (`machine`, `evaluate`, `read`). A
 //! transaction over the machine goes: prepared, into the [`wal`] by the part that orders commands,
@@ -19,6 +20,7 @@ mod durable;
 mod evaluate;
 mod event;
 mod hub;
+pub mod journal;
 mod layer;
 mod level;
 mod machine;

@@ -1,7 +1,26 @@
 //! The usage of this process, under the names that Prometheus' client libraries give it.
 
+use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering::Relaxed};
+
 use crate::exposition::Exposition;
 use crate::exposition::MetricType::{Counter, Gauge};
+
+static COUNTS_HEAP: AtomicBool = AtomicBool::new(false);
+static LIVE_BYTES: AtomicIsize = AtomicIsize::new(0);
+
+/// Adds the heap's live bytes to the metrics. Resident memory hides a small leak, because a third of a heap is free space.
+/// All threads then share one counter, which makes allocations slower.
+pub fn begin_counting_heap() {
+    COUNTS_HEAP.store(true, Relaxed);
+}
+
+/// For the global allocator: counts a block's change of size.
+#[inline]
+pub fn count_heap(before: usize, after: usize) {
+    if COUNTS_HEAP.load(Relaxed) {
+        LIVE_BYTES.fetch_add(after.wrapping_sub(before).cast_signed(), Relaxed);
+    }
+}
 
 /// What this process has used, as far as the system reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -15,7 +34,14 @@ pub(crate) struct Usage {
 /// CPU time, resident memory and start time in Prometheus' text format; without those that the system does not report.
 #[must_use]
 pub fn metrics() -> String {
-    render(crate::system::process_usage())
+    let mut text = render(crate::system::process_usage());
+    if COUNTS_HEAP.load(Relaxed) {
+        let mut heap = Exposition::default();
+        heap.family("sampan_heap_live_bytes", Gauge, "Bytes that are allocated and not yet freed");
+        heap.sample(&[], LIVE_BYTES.load(Relaxed));
+        text.push_str(&heap.finish());
+    }
+    text
 }
 
 fn render(usage: Usage) -> String {

@@ -25,6 +25,8 @@ pub struct Entry {
     pub length: u64,
     /// The bytes of its blocks.
     pub allocated: u64,
+    /// Its modification time in nanoseconds, which wrap around.
+    pub modified_nanos: u64,
 }
 
 /// Whether a walk has seen everything that was there.
@@ -57,6 +59,9 @@ impl Entry {
             links: stat.st_nlink as u64,
             length: stat.st_size as u64,
             allocated: (stat.st_blocks as u64).saturating_mul(512),
+            modified_nanos: (stat.st_mtime as u64)
+                .wrapping_mul(1_000_000_000)
+                .wrapping_add(stat.st_mtime_nsec as u64),
         }
     }
 }

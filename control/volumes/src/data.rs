@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub const TASK: &str = "claims/task";
 /// `POST` with the query `path`: a claim's directory as a stream of `sampan-archive`. 204 if it was never used.
 pub const ARCHIVE: &str = "claims/archive";
+/// With the value `true`, the parameter of [`ARCHIVE`] by which a server accepts revisions of files in the stream.
+pub const REVISIONS: &str = "revisions";
 /// `POST` with the query `copy` and `offset`: the next bytes of such a stream, after [`Task::BeginUpload`].
 pub const UPLOAD: &str = "claims/upload";
 
@@ -76,6 +78,11 @@ pub enum Task {
     Discard {
         /// The name of the copy.
         copy: String,
+    },
+    /// Removes a directory of the node's list, unless a pod uses it. The caller checks that no volume names it.
+    Remove {
+        /// The directory.
+        path: String,
     },
     /// Creates an empty directory for a volume that has lost its own.
     Recreate {

@@ -25,9 +25,12 @@ pub struct Directory {
     /// Whether it is the directory of a volume, or one of [`crate::data`].
     #[serde(skip_serializing_if = "Role::is_volume")]
     pub role: Role,
+    /// The size of its files. Only a request with the query [`WITH_KEPT`] has it, and not for volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
 }
 
-/// What a directory is for. Only a request with the query [`WITH_COPIES`] lists others than those of volumes.
+/// What a directory is for. Only a request with a query lists others than those of volumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// It is a volume's, or has been.
@@ -37,10 +40,18 @@ pub enum Role {
     Copy,
     /// A rollback or a restore has replaced it.
     Replaced,
+    /// It is a database that a restore has moved aside.
+    Database,
+    /// It has the keys that a restore has replaced.
+    Keys,
+    /// It has the stored MQTT messages of a workload that has left the node.
+    Messages,
 }
 
-/// See [`Role`].
+/// The query for the roles `Copy` and `Replaced`, which version 0.6 knows.
 pub const WITH_COPIES: &str = "copies=true";
+/// The query for all roles.
+pub const WITH_KEPT: &str = "kept=true";
 
 impl Role {
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -71,6 +82,13 @@ impl Directory {
     /// See [`claim_of`].
     pub fn claim(&self) -> Option<(&str, &str)> {
         claim_of(Path::new(&self.path))
+    }
+
+    /// Whether a volume has this very path, or one below it.
+    pub fn contains(&self, held: &PersistentVolume) -> bool {
+        let Some(spec) = &held.spec else { return false };
+        let path = spec.host_path.as_ref().map(|it| &it.path).or(spec.local.as_ref().map(|it| &it.path));
+        path.is_some_and(|path| Path::new(path).starts_with(&self.path))
     }
 
     /// Whether a volume names this directory of a node, or something in it. Only the directory's own name is compared,

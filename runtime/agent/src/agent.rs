@@ -37,6 +37,8 @@ pub struct AgentConfig {
     pub servers: Vec<String>,
     /// The loopback port of the API for local clients (0: any); `None`: there is no such API.
     pub local_port: Option<u16>,
+    /// A second place for that API's kubeconfig.
+    pub kubeconfig_copy: Option<std::path::PathBuf>,
     /// How long to wait for the first connection before pods are started from the mirror.
     pub first_wait: Duration,
     /// The approximate size limit of the mirror's file, in bytes.
@@ -66,6 +68,7 @@ impl AgentConfig {
             endpoint,
             servers,
             local_port: Some(0),
+            kubeconfig_copy: None,
             first_wait: Duration::from_secs(3),
             mirror_limit: 32 << 20,
             timing: if metered { Timing::METERED } else { Timing::default() },
@@ -132,7 +135,9 @@ impl Agent {
         let served =
             Served { mirror: Arc::clone(&mirror), stand_in: stand_in.clone(), router: router.clone() };
         let local = match config.local_port {
-            Some(port) => Some(LocalApi::start(served, &directory, port, shutdown.clone()).await?),
+            Some(port) => Some(
+                LocalApi::start(served, (&directory, config.kubeconfig_copy), port, shutdown.clone()).await?,
+            ),
             None => None,
         };
         stop_on_failure.disarm();

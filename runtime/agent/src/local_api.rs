@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use sampan_apiserver::{ApiServer, Attributes, Authorizer, Config, Decision, Mode, UserInfo};
 use sampan_pki::{Pki, ServingNames};
-use sampan_util::file;
+use sampan_util::{bounded, file};
 use serde_json::{Value, json};
 use tokio::io::unix::AsyncFd;
 use tokio::net::TcpListener;
@@ -92,13 +92,13 @@ pub struct LocalApi {
 
 impl LocalApi {
     /// Serves the mirror on a loopback port (0: any) until `shutdown`. Keys and the kubeconfig are
-    /// in `directory`.
+    /// in `directory`, and `copy` is a second place for the kubeconfig. Both get each renewed certificate.
     ///
     /// # Errors
     /// When the port is in use, or the directory cannot be used.
     pub(crate) async fn start(
         served: Served,
-        directory: &Path,
+        (directory, copy): (&Path, Option<PathBuf>),
         port: u16,
         shutdown: CancellationToken,
     ) -> Result<Self, AgentError> {
@@ -110,14 +110,21 @@ impl LocalApi {
         let pki = Pki::load_or_create(&directory.join("local-tls"), names);
         let pki = Arc::new(pki.map_err(|error| failed(error.into()))?);
         let kubeconfig = directory.join("kubeconfig.yaml");
-        let text = pki.admin_kubeconfig(&format!("https://{address}"));
-        match file::replace_private(&kubeconfig, text.as_bytes()) {
-            // A full or read-only disk must not keep the node's pods from starting.
-            Err(error) if kubeconfig.exists() => {
-                tracing::warn!(%error, "failed to rewrite the local API's kubeconfig")
-            }
-            written => written.map_err(|source| AgentError::File { path: kubeconfig.clone(), source })?,
+        let url = format!("https://{address}");
+        let files: Vec<PathBuf> = [kubeconfig.clone()].into_iter().chain(copy).collect();
+        for path in files.iter().filter(|path| !path.exists()) {
+            let written = file::replace_private(path, pki.admin_kubeconfig(&url).as_bytes());
+            written.map_err(|source| AgentError::File { path: path.clone(), source })?;
         }
+        pki.publish_admin(move |pki| {
+            let text = pki.admin_kubeconfig(&url);
+            for path in files.iter().filter(|path| !bounded::read_small_string(path).is_ok_and(|held| held == text)) {
+                // A full or read-only disk must not keep the node's pods from starting.
+                if let Err(error) = file::replace_private(path, text.as_bytes()) {
+                    tracing::warn!(%error, path = %path.display(), "failed to rewrite the local API's kubeconfig");
+                }
+            }
+        });
         let server = sampan_util::spawn(async move {
             if let Err(error) = serve(listener, served, pki, shutdown).await {
                 tracing::error!(error = &*error as &dyn std::error::Error, "the node's local API failed");
@@ -143,8 +150,10 @@ async fn serve(
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     #[expect(deprecated, reason = "its descriptor must stay the same one, and a listener's does")]
     let listener = AsyncFd::new(listener.into_std()?)?;
-    if shutdown.run_until_cancelled(listener.readable()).await.transpose()?.is_none() {
-        return Ok(());
+    // The server renews the certificates, but a first client needs a valid one before there is a server.
+    tokio::select! {
+        readable = listener.readable() => drop(readable?),
+        () = sampan_apiserver::renew_certificates(Arc::clone(&pki), shutdown.clone()) => return Ok(()),
     }
     pki.renew_due(pki.now())?;
     let mut config = Config::new(mirror.storage(), pki, listener.get_ref().local_addr()?.to_string());

@@ -11,6 +11,7 @@
 //! runtime/meter/  the bytes of the node's month, and back-offs
 //! runtime/upgrade/  the control socket, the journal of upgrades
 //! runtime/bundles/, runtime/releases/  verified bundles, and the files of their releases
+//! factory-reset  a reset that was confirmed and is not finished
 //! replaced-…/  keys and databases that were replaced by those of a snapshot
 //! ```
 //!
@@ -31,8 +32,12 @@ pub const REPLACED_PREFIX: &str = "replaced-";
 /// The temporary directory for restored keys.
 pub const RESTORING_DIR: &str = "tls.restoring";
 
+/// The file that exists while a factory reset is not finished.
+pub const RESET_FILE: &str = "factory-reset";
+
 /// The known entries of a data directory.
-const ENTRIES: [&str; 18] = [
+const ENTRIES: [&str; 19] = [
+    RESET_FILE,
     REGISTRIES_FILE,
     "db",
     "tls",
@@ -103,10 +108,13 @@ fn unusable(path: &Path, what: &str, error: std::io::Error) -> CommandError {
 pub fn stray_entry(path: &Path) -> Result<Option<String>, CommandError> {
     let entries = std::fs::read_dir(path).map_err(|error| unusable(path, "read", error))?;
     let mut names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
-    // A crash may leave `NAME.new` beside a file that was being replaced.
-    let is_known =
-        |name: &str| ENTRIES.contains(&name.trim_end_matches(".new")) || name.starts_with(REPLACED_PREFIX);
     Ok(names.find(|name| !is_known(name)))
+}
+
+/// Whether sampan knows an entry of the data directory.
+pub fn is_known(name: &str) -> bool {
+    // A crash may leave `NAME.new` beside a file that was being replaced.
+    ENTRIES.contains(&name.trim_end_matches(".new")) || name.starts_with(REPLACED_PREFIX)
 }
 
 /// A directory of another program in which a node would delete files, such as `kubelet` in `/var/lib`. A node creates

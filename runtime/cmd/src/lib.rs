@@ -6,6 +6,7 @@
 mod bundle;
 mod commands;
 mod embedded;
+mod operations;
 mod owner;
 mod standalone;
 
@@ -13,12 +14,19 @@ use std::process::ExitCode;
 
 use sampan_process::start_record;
 
-pub use embedded::{Builder, Cluster, Error, run_child_process};
+pub use embedded::{
+    Builder, Cluster, DeleteAllData, Error, Handle, Problem, Update, UpdateRule, run_child_process,
+};
+pub use sampan_problems::Severity;
 #[doc(hidden)]
 pub use sampan_process::allocator::Allocator;
-pub use sampan_wasm::CountingAllocator;
+pub use sampan_wasm::{Caller, Charge, CountingAllocator, Interface};
 #[doc(hidden)]
 pub use standalone::standalone_main;
+/// The version of wasmtime with which an [`Interface`] is written.
+pub use wasmtime;
+/// The types of the requests and responses of [`Builder::service`] and [`Handle::request`].
+pub use {bytes, http};
 /// The versions of the client library and of the API's types that [`Cluster::client`] uses.
 pub use {k8s_openapi, kube};
 

@@ -19,3 +19,14 @@ spec:
               memory: 16Mi
             limits:
               memory: 128Mi
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/sqlite
+              subPath: sqlite
+            - name: data
+              mountPath: /var/lib/keyvalue
+              subPath: keyvalue
+      volumes:
+        - name: data
+          persistentVolumeClaim:
+            claimName: {name}

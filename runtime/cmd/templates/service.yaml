@@ -30,6 +30,18 @@ spec:
               memory: 16Mi
             limits:
               memory: 128Mi
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/sqlite
+              subPath: sqlite
+            - name: data
+              mountPath: /var/lib/keyvalue
+              subPath: keyvalue
+# {mounts}
+      volumes:
+        - name: data
+          persistentVolumeClaim:
+            claimName: {name}
 ---
 apiVersion: v1
 kind: Service

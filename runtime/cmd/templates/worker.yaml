@@ -20,3 +20,14 @@ spec:
           resources:
             limits:
               memory: 32Mi
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/sqlite
+              subPath: sqlite
+            - name: data
+              mountPath: /var/lib/keyvalue
+              subPath: keyvalue
+      volumes:
+        - name: data
+          persistentVolumeClaim:
+            claimName: {name}

@@ -5,6 +5,7 @@
 pub mod args;
 pub mod config_file;
 pub mod installed;
+pub mod local_service;
 pub mod node_name;
 pub mod pod_settings;
 pub mod registries;

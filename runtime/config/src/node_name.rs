@@ -49,6 +49,11 @@ pub fn host() -> String {
     from_host(&rustix::system::uname().nodename().to_string_lossy())
 }
 
+/// The machine's name in multicast DNS.
+pub fn multicast() -> String {
+    format!("{}.local", host().split('.').next().unwrap_or_default())
+}
+
 /// Stores the name of a node that joins no cluster, for its next start.
 pub fn store(tls: &Path, name: &str) -> Result<(), CommandError> {
     let path = tls.join(FILE);

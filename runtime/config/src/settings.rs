@@ -10,16 +10,18 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use k8s_openapi::api::core::v1::Taint;
-use sampan_apiserver::OidcSettings;
+use sampan_apiserver::{OidcSettings, StaticTokens};
 use sampan_controllers::Addresses;
 use sampan_ingress::Ports;
 use sampan_network::{Cidrs, Family, ProxyMode};
 use sampan_scheduler::Profiles;
 use sampan_store::Level;
 use sampan_transport::ProtocolRange;
+use sampan_wasm::CustomInterfaces;
 use sampan_wasm::artifact::Compiler;
 
 use crate::args::{AgentArgs, ClusterArgs, JoinArgs, NodeArgs, ServerArgs, SnapshotTargetArgs};
+use crate::local_service::LocalService;
 use crate::node_name;
 use crate::pod_settings::PodSettings;
 use crate::registries::RegistriesFile;
@@ -49,6 +51,12 @@ pub struct NodeSettings {
     pub is_loopback_only: bool,
     /// Whether its pods reach the machine's own services by a name.
     pub opens_host: bool,
+    /// The address of the machine's loopback, if the node runs in namespaces of its own.
+    pub outer_loopback: Option<Ipv4Addr>,
+    /// Whether a Linux image that was imported is never pulled, as a WebAssembly image is not.
+    pub keeps_imports: bool,
+    /// How long an image must have run as baseline code before it is optimised.
+    pub optimise_after: Duration,
     /// The file with the DNS resolvers for names outside the cluster.
     pub resolv_conf: PathBuf,
     /// The file with the settings of image registries; it may be missing if no option names it.
@@ -65,6 +73,12 @@ pub struct NodeSettings {
     pub proxy_protocol: Vec<IpNet>,
     /// Whether the kernel or this program forwards connections to services.
     pub proxy_mode: ProxyMode,
+    /// The Services that programs of this machine serve.
+    pub local_services: Vec<LocalService>,
+    /// Whether it answers to `HOST.local`.
+    pub mdns: bool,
+    /// The interfaces of the program that embeds sampan.
+    pub interfaces: CustomInterfaces,
     /// The configured number of pods; the machine's limits may lower it.
     pub max_pods: u32,
     /// The socket of the runtime for Linux containers; `None`: the one that is found on the machine.
@@ -124,6 +138,9 @@ impl NodeSettings {
             ips: node_ips(args.node_ip)?,
             is_loopback_only: false,
             opens_host: false,
+            outer_loopback: None,
+            keeps_imports: mode == Mode::Dev,
+            optimise_after: Duration::ZERO,
             resolv_conf: args.resolv_conf,
             labels: labels(&args.node_label)?,
             taints: taints(&args.node_taint)?,
@@ -134,6 +151,9 @@ impl NodeSettings {
             kubelet_port: args.kubelet_port,
             proxy_protocol: args.ingress_proxy_protocol,
             proxy_mode: args.proxy_mode,
+            local_services: args.socket_service,
+            mdns: args.mdns,
+            interfaces: CustomInterfaces::default(),
             max_pods: args.max_pods,
             container_runtime: args.container_runtime_endpoint,
             keeps_pods: mode != Mode::Dev,
@@ -206,6 +226,15 @@ pub struct Replication {
     pub election: Duration,
 }
 
+/// The bundle with which a new cluster begins.
+#[derive(Clone, Debug)]
+pub struct FactoryBundle {
+    /// Its file, which is outside the data directory.
+    pub file: PathBuf,
+    /// The file with the public keys that verify it.
+    pub key: PathBuf,
+}
+
 /// The settings of a cluster.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -257,6 +286,10 @@ pub struct Settings {
     pub encryption: Option<sampan_apiserver::EncryptionSettings>,
     /// The OpenID Connect issuer whose tokens are accepted.
     pub oidc: Option<OidcSettings>,
+    /// The tokens of `--token-auth-file`.
+    pub static_tokens: StaticTokens,
+    /// The bundle for the first start.
+    pub factory: Option<FactoryBundle>,
     /// The quota of the database's objects in bytes; `None`: it follows from the machine's memory.
     pub quota: Option<u64>,
     /// The address of the etcd API; `None`: it is not served.
@@ -279,8 +312,17 @@ impl Settings {
 
     /// `sampan server`.
     pub fn server(args: ServerArgs) -> Result<Self, CommandError> {
-        let ServerArgs { cluster, join, replication } = args;
+        let ServerArgs { cluster, join, replication, factory_bundle, factory_key } = args;
         let mut settings = Self::new(Mode::Server, cluster)?;
+        settings.factory = factory_bundle.map(|file| FactoryBundle { file, key: factory_key });
+        let is_inside = |path: &PathBuf| {
+            std::path::absolute(path).is_ok_and(|path| path.starts_with(&settings.node.data_dir))
+        };
+        if settings.factory.iter().any(|factory| is_inside(&factory.file) || is_inside(&factory.key)) {
+            return Err(CommandError::new(
+                "--factory-bundle and its key must be outside the data directory, which a factory reset empties",
+            ));
+        }
         settings.join = Join::new(join)?;
         settings.node_prefix = replication.node_cidr_mask_size;
         settings.extra_cluster_cidrs = replication.extra_cluster_cidr;
@@ -353,6 +395,13 @@ impl Settings {
                 reload: args.encryption_provider_config_automatic_reload.then_some(Duration::from_secs(5)),
             }),
             oidc: args.oidc.settings(),
+            static_tokens: args
+                .token_auth_file
+                .as_deref()
+                .map(static_tokens)
+                .transpose()?
+                .unwrap_or_default(),
+            factory: None,
             quota: args.quota_backend_bytes,
             etcd_listen: args.etcd_listen,
             etcd_progress_interval: args.etcd_watch_progress_notify_interval,
@@ -399,6 +448,11 @@ impl AgentSettings {
             local_port: args.local_listen_port,
         })
     }
+}
+
+fn static_tokens(file: &Path) -> Result<StaticTokens, CommandError> {
+    let text = read_secret(file, "--token-auth-file")?;
+    text.parse().with_context(|| format!("--token-auth-file {}", file.display()))
 }
 
 /// Reads a secret from a file, without the line feed that editors add at the end.

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use sampan_backup::{BucketLookup, Origin, PlainHttp, S3Text, Secret, SettingsText};
+use sampan_backup::{BucketLookup, Origin, PlainHttp, S3Text, Secret, SettingsText, UploadChecksum};
 
-use crate::args::{BucketLookupType, S3Args, SnapshotTargetArgs};
+use crate::args::{BucketLookupType, ChecksumType, S3Args, SnapshotTargetArgs};
 
 /// The settings of a server's scheduled snapshots.
 pub fn of_server(args: &SnapshotTargetArgs) -> SettingsText {
@@ -37,6 +37,11 @@ fn s3(args: &S3Args) -> S3Text {
         secret_key_file: args.snapshot_s3_secret_key_file.clone(),
         ca: args.snapshot_s3_ca.clone(),
         plain_http: if args.snapshot_s3_insecure { PlainHttp::Allow } else { PlainHttp::Refuse },
+        checksum: match args.snapshot_s3_checksum {
+            Some(ChecksumType::None) => UploadChecksum::None,
+            Some(ChecksumType::Sha256) | None => UploadChecksum::Sha256,
+        },
+        data_plan: None,
     }
 }
 

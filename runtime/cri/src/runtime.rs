@@ -215,7 +215,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn retire_container(&self, _id: &ContainerId, _succession: crate::Succession) {}
 
     /// Writes the lines that the runtime has buffered to the container's log file.
-    async fn flush_log(&self, _id: &ContainerId) {}
+    /// Returns the path of another file with the whole log of an ended container, if the disk does not take the usual one.
+    async fn flush_log(&self, _id: &ContainerId) -> Option<PathBuf> {
+        None
+    }
 
     /// The directory with the container's files outside its volumes, if the node can measure it.
     fn own_files(&self, _id: &ContainerId) -> Option<PathBuf> {
@@ -241,6 +244,17 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// them. Blocks until those in progress have ended.
     fn hold_writes(&self, _directory: &std::path::Path) -> std::io::Result<Box<dyn Send>> {
         Ok(Box::new(()))
+    }
+
+    /// Freezes the containers of the pods with these UIDs whose writes the runtime does not see, until the result is dropped. The
+    /// runtime limits that time. Blocks.
+    fn freeze(&self, _pods: &[String]) -> Box<dyn Send> {
+        Box::new(())
+    }
+
+    /// The directories with stored messages whose workloads have no pod here. Deleting one discards them. Blocks.
+    fn left_messages(&self) -> Vec<std::path::PathBuf> {
+        Vec::new()
     }
 
     /// Connects to a port at the sandbox's own loopback address, if it has one;

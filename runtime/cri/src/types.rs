@@ -209,6 +209,16 @@ pub struct ContainerConfig {
     pub read_only_root: bool,
     /// The log file, relative to the sandbox's log directory: `<container>/<attempt>.log`, CRI log format.
     pub log_path: PathBuf,
+    /// Whether its pod ends when its work is done, as that of a Job does.
+    #[serde(default)]
+    pub runs_to_completion: bool,
+    /// Whether a pod of the node mounts the directory of all pods' logs, as a collector does.
+    #[serde(default)]
+    pub is_log_collected: bool,
+    /// A directory in memory that has its termination message, and goes with it. The runtime may add small files, and must
+    /// limit the size of each that the container can write.
+    #[serde(default)]
+    pub small_files: Option<PathBuf>,
     /// The pod's annotations under `sampan.dev/`, for settings that have no field.
     pub annotations: BTreeMap<String, String>,
     /// Its pod's controller.

@@ -12,6 +12,7 @@ use sampan_registry::{Limits, Registry};
 use sampan_util::bounded;
 use serde_json::{Value, json};
 
+use crate::rootless::SharedPorts;
 use sampan_base::error::CommandError;
 use sampan_config::args::RegistryArgs;
 use sampan_process::components::Components;
@@ -57,9 +58,22 @@ impl LocalRegistry {
     }
 
     /// Listens on the named port, else on that of the last start, else on a free one. Only a named port can fail a start.
-    async fn bind(&self, directory: &Path) -> Result<Option<Registry>, CommandError> {
+    async fn bind(
+        &self,
+        directory: &Path,
+        shared: Option<&SharedPorts>,
+    ) -> Result<Option<Registry>, CommandError> {
         let Some(limits) = self.limits else { return Ok(None) };
-        let bind = |port: u16| Registry::bind(port, directory.to_owned(), limits);
+        let bind = |port: u16| async move {
+            let registry = Registry::bind(port, directory.to_owned(), limits).await?;
+            // In the namespaces of `--linux`, a port is free although another program of the machine has it.
+            match shared {
+                Some(shared) if !shared.has_same_port(registry.port()).await => {
+                    Err(io::ErrorKind::AddrInUse.into())
+                }
+                _ => io::Result::Ok(registry),
+            }
+        };
         if let Some(port) = self.port {
             return bind(port).await.map(Some).map_err(|error| {
                 CommandError::new(format!(
@@ -85,11 +99,12 @@ pub(crate) async fn start(
     components: &mut Components,
     local: &LocalRegistry,
     data_dir: &Path,
+    shared: Option<&SharedPorts>,
     api: &ApiServer,
 ) -> Result<(), CommandError> {
     let client = kube::Client::new(api.service(UserInfo::admin("sampan:dev")), "default");
     let directory = data_dir.join(DIRECTORY);
-    if let Some(registry) = local.bind(&directory).await? {
+    if let Some(registry) = local.bind(&directory, shared).await? {
         let port = registry.port();
         components.start("registry", STOP_TIMEOUT, |shutdown| registry.serve(shutdown));
         // oras uses plain HTTP without an option only for this name, not for 127.0.0.1.
@@ -168,9 +183,10 @@ mod tests {
         let taken = other.local_addr().unwrap().port();
         remember_port(directory.path(), taken).unwrap();
         assert_eq!(last_port(directory.path()), Some(taken));
-        let moved = LocalRegistry::new(&args(None)).bind(directory.path()).await.unwrap().unwrap();
+        let moved = LocalRegistry::new(&args(None)).bind(directory.path(), None).await.unwrap().unwrap();
         assert_ne!(moved.port(), taken);
-        let refused = LocalRegistry::new(&args(Some(taken))).bind(directory.path()).await.err().unwrap();
+        let refused =
+            LocalRegistry::new(&args(Some(taken))).bind(directory.path(), None).await.err().unwrap();
         assert!(refused.to_string().contains("--registry-port"), "{refused}");
     }
 

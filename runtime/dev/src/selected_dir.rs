@@ -36,6 +36,12 @@ pub fn selected_or_default(access: Access, given: Option<PathBuf>) -> Result<Pat
     };
     if access == Access::Change {
         check_mounted(&path)?;
+        if path.join(sampan_base::data_dir::RESET_FILE).exists() {
+            return Err(CommandError::new(format!(
+                "the factory reset of {} is not finished, and would delete this too; run 'sampan factory-reset' again, or start sampan",
+                path.display()
+            )));
+        }
         if !is_given {
             check_certain(&path)?;
         }

@@ -2,6 +2,7 @@
 //! the process that waits for it.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use sampan_apiserver::{ApiServer, UserInfo};
@@ -10,6 +11,7 @@ use crate::bring_up;
 use crate::clusters::Session;
 use crate::local_registry::{self, LocalRegistry};
 use crate::pods::{self, Foreground, Selection};
+use crate::rootless::{self, SharedPorts};
 use crate::sources::{READY, Sources};
 use sampan_base::error::CommandError;
 use sampan_base::{output, shell};
@@ -30,6 +32,8 @@ pub struct DevServer<'a> {
     pub session: Option<&'a Session>,
     /// `None` if another process or a program waits for this cluster.
     pub foreground: Option<Foreground>,
+    /// `None` unless the cluster runs in the namespaces of `--linux`.
+    pub shared_ports: Option<SharedPorts>,
 }
 
 impl DevServer<'_> {
@@ -47,10 +51,24 @@ impl Extension for DevServer<'_> {
         settings: &Settings,
         api: &ApiServer,
     ) -> Result<(), CommandError> {
-        local_registry::start(components, &self.registry, &settings.node.data_dir, api).await
+        self.session.iter().for_each(|session| session.keep_context_current(components, settings));
+        let data_dir = &settings.node.data_dir;
+        if self.shared_ports.is_some() {
+            rootless::enable(data_dir)?;
+        }
+        local_registry::start(components, &self.registry, data_dir, self.shared_ports.as_ref(), api).await?;
+        if let Some(ports) = self.shared_ports.clone() {
+            components.start("shared ports", Duration::from_secs(5), |shutdown| async move {
+                shutdown.run_until_cancelled(ports.run()).await;
+            });
+        }
+        Ok(())
     }
 
-    fn announce(&self, settings: &Settings, url: &str) -> Result<(), CommandError> {
+    async fn announce(&self, settings: &Settings, url: &str) -> Result<(), CommandError> {
+        if let Some(ports) = &self.shared_ports {
+            ports.require_api(url).await?;
+        }
         let lifetime = match self.session {
             Some(session) => session.publish(settings)?,
             None => {
@@ -115,6 +133,8 @@ impl Extension for DevServer<'_> {
                 node,
                 health: &process.health,
                 linux: linux_images(settings),
+                shared_ports: self.shared_ports.clone(),
+                port_record: process.loopback.port_record(),
                 progress: &progress,
                 selection: &selection,
                 foreground: self.foreground,

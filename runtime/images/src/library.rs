@@ -193,7 +193,20 @@ impl Library {
         if built_in(&reference).is_some() {
             return Err(LibraryError::BuiltIn(reference.to_string()));
         }
-        self.add(&reference, file, Origin::Imported)
+        self.add(&reference, &reference, file, Origin::Imported)
+    }
+
+    /// Imports the image that `name` selects in a file, but leaves that name as it is, so that the image can be tried first.
+    /// Returns it with its provisional name, which the next trial for `name` takes over.
+    ///
+    /// # Errors
+    /// As for [`Self::import`].
+    pub fn import_on_trial(&self, name: &str, file: &Path) -> Result<(StoredImage, String), LibraryError> {
+        let wanted = parse(name)?;
+        let provisional =
+            format!("sampan.local/import:{:.12}", Digest::of(wanted.to_string().as_bytes()).hex());
+        let image = self.add(&wanted, &parse(&provisional)?, file, Origin::Imported)?;
+        Ok((image, provisional))
     }
 
     /// Copies the image that another library has under a name, with all its files; it counts as imported. `None` if
@@ -289,11 +302,18 @@ impl Library {
         there.is_ok_and(|(found, _)| found == *digest)
     }
 
-    fn add(&self, reference: &Reference, file: &Path, origin: Origin) -> Result<StoredImage, LibraryError> {
+    /// Stores the image that `wanted` selects in a file under the name `reference`.
+    fn add(
+        &self,
+        wanted: &Reference,
+        reference: &Reference,
+        file: &Path,
+        origin: Origin,
+    ) -> Result<StoredImage, LibraryError> {
         let _lock = self.lock()?;
         let staging = tempfile::tempdir_in(&self.tmp)
             .map_err(LibraryError::io("creating a directory in", &self.tmp))?;
-        let found = import::read(file, reference, staging.path()).map_err(|fault| fault.of(file))?;
+        let found = import::read(file, wanted, staging.path()).map_err(|fault| fault.of(file))?;
         if let Some(digest) = reference.digest()
             && !found.digests.iter().any(|found| found.to_string() == digest)
         {
@@ -457,7 +477,7 @@ impl Destination for Library {
     }
 
     fn take(&self, image: &Reference, layout: &Path) -> Result<StoredImage, LibraryError> {
-        self.add(image, layout, Origin::Pulled)
+        self.add(image, image, layout, Origin::Pulled)
     }
 }
 

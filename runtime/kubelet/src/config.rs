@@ -125,8 +125,12 @@ pub struct Config {
     pub storage_dir: PathBuf,
     /// Where containers' files go while the disk of `data_dir` is full or read-only.
     pub overflow: Option<Arc<crate::disk::Overflow>>,
+    /// The node's journal, in [`crate::paths::Paths::journal`]. The WebAssembly runtime shares it.
+    pub journal: Arc<sampan_store::journal::Journal>,
     /// Further directories that may fill that disk, each with its name in reports.
     pub other_directories: Vec<(&'static str, PathBuf)>,
+    /// Further directories that are kept for the user: their role, their parent, and the prefix of their names.
+    pub kept_directories: Vec<(sampan_volumes::directory::Role, PathBuf, &'static str)>,
     /// Where containers' logs are kept.
     pub log_storage: LogStorage,
     /// Whether traffic to the servers costs money: the node then has the label `sampan.dev/link=metered`.
@@ -143,6 +147,8 @@ pub struct Config {
     pub stall: Option<Stall>,
     /// Names the damaged files that could not be repaired, each with what is lost and the cure.
     pub damage: Option<Arc<dyn Fn() -> Vec<String> + Send + Sync>>,
+    /// Tells whether a compiler has worked in a page file since the last call.
+    pub has_compiler_paged: Option<fn() -> bool>,
     /// The number of requests that this node has answered for ingresses.
     pub ingress: sampan_ingress::Counts,
     /// The network policies, which must know a pod before it starts.
@@ -235,7 +241,9 @@ impl Config {
             image_dir: data_dir.clone(),
             storage_dir: data_dir.join("storage"),
             overflow: None,
+            journal: crate::paths::Paths::journal(&data_dir),
             other_directories: Vec::new(),
+            kept_directories: Vec::new(),
             log_storage: LogStorage::default(),
             data_dir,
             client,
@@ -244,6 +252,7 @@ impl Config {
             clock_skew: None,
             stall: None,
             damage: None,
+            has_compiler_paged: None,
             ingress: sampan_ingress::Counts::default(),
             policies: None,
             local_pods: None,

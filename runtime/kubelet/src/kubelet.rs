@@ -62,6 +62,8 @@ pub struct Kubelet {
     manager: Arc<Manager>,
     claim_data: Arc<ClaimData>,
     ready: watch::Sender<bool>,
+    /// Found at its creation, after which it does not list the directory of logs.
+    leftovers: Mutex<Leftovers>,
 }
 
 impl Kubelet {
@@ -122,15 +124,21 @@ impl Kubelet {
             data_plan: Mutex::default(),
             ledger: Mutex::default(),
             interrupted,
-            runs: Arc::new(RunRecords::open(&paths)),
+            runs: Arc::new(RunRecords::open(config.journal.clone())),
             former_addresses: Mutex::new(former),
             next_images: Mutex::default(),
             paths,
             config,
         };
+        let leftovers = Mutex::new(Leftovers::find(&context.paths));
         let manager = Manager::new(Arc::new(context), Inventory::new(sandboxes, containers));
         closed.set(Arc::downgrade(&manager)).ok();
-        Ok(Self { claim_data: ClaimData::new(manager.clone()), manager, ready: watch::Sender::new(false) })
+        Ok(Self {
+            claim_data: ClaimData::new(manager.clone()),
+            manager,
+            ready: watch::Sender::new(false),
+            leftovers,
+        })
     }
 
     /// The agent's HTTP server as a router, to be served in process or over the network.
@@ -175,7 +183,7 @@ impl Kubelet {
         let context = self.manager.context().clone();
         let background = CancellationToken::new();
         let _stop_background = background.clone().drop_guard();
-        let leftovers = Leftovers::find(&context.paths);
+        let leftovers = std::mem::take(&mut *self.leftovers.lock());
         self.start_local_tasks(&background).await;
         let nodes = NodeController::new(context.clone(), self.server());
         // Static pods run meanwhile.

@@ -2,7 +2,7 @@
 //!
 //! `DATA/pods/UID/` holds volumes and termination messages, `DATA/logs/NS_NAME_UID/` logs.
 //! Data that must not reach the disk (secrets, tokens, `medium: Memory`) is in a tmpfs if the
-//! machine has one with enough space; so are the ConfigMaps of Jobs, and the logs with [`LogStorage::Memory`].
+//! machine has one with enough space; so are the ConfigMaps and small files of Jobs, and the logs with [`LogStorage::Memory`].
 //! What the disk cannot take is in the [`Overflow`] directory, under the same relative path.
 
 use std::fs::File;
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
+use sampan_store::journal::Journal;
 use sha2::{Digest, Sha256};
 
 use crate::config::LogStorage;
@@ -107,6 +108,12 @@ impl Paths {
         self.memory.as_ref().map(|root| root.join("pods"))
     }
 
+    /// The file in memory with the events that wait for the disk, if there is a tmpfs. Its directory exists from the
+    /// node's first pod on.
+    pub fn waiting_events(&self) -> Option<PathBuf> {
+        self.memory.as_ref().map(|root| root.join("events.log"))
+    }
+
     /// All pods' logs.
     pub fn logs(&self) -> PathBuf {
         self.logs.clone()
@@ -128,9 +135,9 @@ impl Paths {
         self.data.join("interrupted.json")
     }
 
-    /// The directory with the record of runs.
-    pub fn runs(&self) -> PathBuf {
-        self.data.join("runs")
+    /// The journal of the node with the directory `data`. A node must make only one.
+    pub fn journal(data: &Path) -> Arc<Journal> {
+        Arc::new(Journal::new(data.join("journal")))
     }
 
     /// The node's devices and the containers that hold them.
@@ -176,7 +183,13 @@ impl Paths {
         self.subpaths(uid).join(volume).join(container).join(index.to_string())
     }
 
-    /// The file for a container's termination message. It has no directory of its own, which would cost the device a
+    /// A container's directory for [small files](sampan_cri::ContainerConfig::small_files), if there is a tmpfs with enough
+    /// space or the directory exists already.
+    pub fn small_files(&self, uid: &str, container: &str, attempt: u32) -> Option<PathBuf> {
+        self.memory_volume(uid, "small-files", &format!("{container}.{attempt}"))
+    }
+
+    /// The file for a container's termination message on the disk. It has no directory of its own, which would cost the device a
     /// block, unless an earlier version has started the container.
     pub fn termination_message(&self, uid: &str, container: &str, attempt: u32) -> PathBuf {
         let earlier = self.pod(uid).join("containers").join(container).join(attempt.to_string());

@@ -1,27 +1,28 @@
-//! The node's record of runs on its disk, a file for each series. Every start of a container asks here first; the rule is
+//! The node's record of runs in its journal, an entry for each series. Every start of a container asks here first; the rule is
 //! that of [`sampan_runs::Series`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use sampan_runs::{Admission, Attempt, End, History, Refusal, Run, Series};
-use sampan_util::{file, kept};
+use sampan_store::journal::{Change, Journal};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
 
-use crate::paths::Paths;
 use crate::pod::spec;
 
-/// The file with what holds for all series.
-const HISTORY: &str = "history.json";
-/// The beginning of the names of the files of single Jobs.
+/// How the keys in the journal begin. A name follows.
+const KEYS: &str = "runs/";
+/// The name of what holds for all series.
+const HISTORY: &str = "history";
+/// The beginning of the names of single Jobs.
 const OF_JOB: &str = "job-";
 /// How many single Jobs are remembered, and how many other series. A flood of Jobs must not displace a CronJob's record.
 const MAX_JOBS: usize = 64;
@@ -30,9 +31,9 @@ const MAX_SERIES: usize = 256;
 /// See the module.
 #[derive(Debug)]
 pub struct RunRecords {
-    directory: PathBuf,
+    journal: Arc<Journal>,
     state: Mutex<State>,
-    /// Held while files are written, so that an older content never replaces a newer one.
+    /// Held while the journal is written, so that an older content never replaces a newer one.
     writing: Mutex<()>,
     ended: Notify,
 }
@@ -40,17 +41,17 @@ pub struct RunRecords {
 #[derive(Debug, Default)]
 struct State {
     history: History,
-    /// By the names of their files.
-    files: BTreeMap<String, Stored>,
-    /// The files of the pods whose attempts have not ended, by the pods' UIDs.
+    /// By their names.
+    entries: BTreeMap<String, Stored>,
+    /// The series of the pods whose attempts have not ended, by the pods' UIDs.
     open: HashMap<String, String>,
     unsaved: BTreeSet<String>,
 }
 
-/// The content of a file.
+/// The entry of a series.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Stored {
-    /// The file with the lowest number is forgotten first.
+    /// The one with the lowest number is forgotten first.
     used: u64,
     series: Series,
 }
@@ -69,46 +70,56 @@ pub fn attempt_of(pod: &Pod) -> Option<Attempt> {
 
 /// Begins the record anew at the restore of a backup of this time, because it does not match the data, or the machine has
 /// none. Runs that were due before now are in doubt. The node must not run.
-pub fn begin_anew(paths: &Paths, backup: Timestamp) -> io::Result<()> {
-    let directory = paths.runs();
-    file::make_private_dir(&directory)?;
-    kept::write_json(&directory.join(HISTORY), &History::after_restore(backup, Timestamp::now()))?;
-    for name in series_files(&directory) {
-        std::fs::remove_file(directory.join(name))?;
+pub fn begin_anew(journal: &Journal, backup: Timestamp) -> io::Result<()> {
+    let history = serde_json::to_vec(&History::after_restore(backup, Timestamp::now()))?;
+    let mut changes = vec![Change::set(format!("{KEYS}{HISTORY}"), history)];
+    for (name, _) in journal.list(KEYS)?.into_iter().filter(|(name, _)| name != HISTORY) {
+        changes.push(Change::remove(format!("{KEYS}{name}")));
     }
-    file::sync_directory(&directory)
+    journal.write(changes)
 }
 
-fn series_files(directory: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    names.filter(|name| name.ends_with(".json") && name != HISTORY).collect()
+/// Whether a node has kept a record here. A new machine has none.
+pub fn has_record(journal: &Journal) -> io::Result<bool> {
+    Ok(!journal.list(KEYS)?.is_empty())
 }
 
-fn file_name(namespace: &str, run: &Run) -> String {
+fn series_name(namespace: &str, run: &Run) -> String {
     let digest = Sha256::digest(format!("{namespace}/{}", run.series));
     let digits = sampan_util::hex::encode(digest.get(..12).unwrap_or_default());
     let prefix = if run.series.starts_with(Run::OF_JOB) { OF_JOB } else { "" };
-    format!("{prefix}{digits}.json")
+    format!("{prefix}{digits}")
 }
 
 impl RunRecords {
     /// Reads the record of the node's earlier runs. Blocks.
-    pub fn open(paths: &Paths) -> Self {
-        let directory = paths.runs();
-        // A restore tells a new machine by the lack of this directory. If it cannot be made, each write says so.
-        file::make_private_dir(&directory).ok();
+    pub fn open(journal: Arc<Journal>) -> Self {
         let mut state = State::default();
-        for name in series_files(&directory) {
-            let Some(stored) = kept::read_json::<Stored>(&directory.join(&name)) else {
-                std::fs::remove_file(directory.join(&name)).ok();
-                continue;
-            };
-            state.open.extend(stored.series.open_pods().map(|pod| (pod.to_owned(), name.clone())));
-            state.files.insert(name, stored);
+        let found = match journal.list(KEYS) {
+            Ok(found) if found.is_empty() => {
+                // A restore tells a new machine by the lack of any entry.
+                state.unsaved.insert(HISTORY.to_owned());
+                found
+            }
+            Ok(found) => found,
+            // The history may exist, so it must not be replaced.
+            Err(error) => {
+                tracing::warn!(%error, "failed to read the record of runs; a restore may repeat them");
+                Vec::new()
+            }
+        };
+        for (name, value) in found {
+            if name == HISTORY {
+                state.history = serde_json::from_slice(&value).unwrap_or_default();
+            } else if let Ok(stored) = serde_json::from_slice::<Stored>(&value) {
+                state.open.extend(stored.series.open_pods().map(|pod| (pod.to_owned(), name.clone())));
+                state.entries.insert(name, stored);
+            }
         }
-        state.history = kept::read_json(&directory.join(HISTORY)).unwrap_or_default();
-        Self { directory, state: Mutex::new(state), writing: Mutex::default(), ended: Notify::new() }
+        let records =
+            Self { journal, state: Mutex::new(state), writing: Mutex::default(), ended: Notify::new() };
+        records.save();
+        records
     }
 
     /// Waits until a pod may start a container, or must not. The caller then has to [`Self::save`] first. `on_wait` is
@@ -130,14 +141,14 @@ impl RunRecords {
     }
 
     fn decide(&self, pod: &Pod, attempt: &Attempt) -> Admission {
-        let name = file_name(spec::namespace(pod), &attempt.run);
+        let name = series_name(spec::namespace(pod), &attempt.run);
         self.follow_clock();
         let mut state = self.state.lock();
-        let mut stored = state.files.get(&name).cloned().unwrap_or_default();
+        let mut stored = state.entries.get(&name).cloned().unwrap_or_default();
         let admission = stored.series.admit(attempt, spec::uid(pod), &state.history, Timestamp::now());
         if admission == Admission::Begin {
-            stored.used = state.files.values().map(|other| other.used).max().unwrap_or_default() + 1;
-            state.files.insert(name.clone(), stored);
+            stored.used = state.entries.values().map(|other| other.used).max().unwrap_or_default() + 1;
+            state.entries.insert(name.clone(), stored);
             state.open.insert(spec::uid(pod).to_owned(), name.clone());
             state.forget_oldest(name.starts_with(OF_JOB));
             state.unsaved.insert(name);
@@ -159,8 +170,10 @@ impl RunRecords {
     pub fn recall(&self, pod: &Pod, attempt: &Attempt, is_new: bool) -> Option<Refusal> {
         let state = self.state.lock();
         let empty = Series::default();
-        let series =
-            state.files.get(&file_name(spec::namespace(pod), &attempt.run)).map_or(&empty, |it| &it.series);
+        let series = state
+            .entries
+            .get(&series_name(spec::namespace(pod), &attempt.run))
+            .map_or(&empty, |it| &it.series);
         let now = Timestamp::now();
         let recalled = if is_new { series.recall(attempt, spec::uid(pod), now) } else { None };
         recalled.or_else(|| series.doubt(attempt, &state.history, now))
@@ -175,7 +188,7 @@ impl RunRecords {
     pub fn end(&self, uid: &str, end: End) {
         let mut state = self.state.lock();
         let Some(name) = state.open.remove(uid) else { return };
-        if let Some(stored) = state.files.get_mut(&name) {
+        if let Some(stored) = state.entries.get_mut(&name) {
             stored.series.end(uid, end);
         }
         state.unsaved.insert(name);
@@ -184,9 +197,9 @@ impl RunRecords {
 
     /// Ends the attempts of the pods that `is_lost`. Nothing is written for that: the next start would find the same.
     pub fn lose(&self, is_lost: &dyn Fn(&str) -> bool) {
-        let State { files, open, .. } = &mut *self.state.lock();
+        let State { entries, open, .. } = &mut *self.state.lock();
         for (uid, name) in open.iter().filter(|(uid, _)| is_lost(uid)) {
-            if let Some(stored) = files.get_mut(name) {
+            if let Some(stored) = entries.get_mut(name) {
                 stored.series.end(uid, End::Lost);
             }
         }
@@ -214,24 +227,24 @@ impl RunRecords {
     /// Returns when all changes are on the disk. A disk that takes no writes stops no run. Blocks.
     pub fn save(&self) {
         let _writing = self.writing.lock();
-        let unsaved = std::mem::take(&mut self.state.lock().unsaved);
-        for name in unsaved {
-            let path = self.directory.join(&name);
-            let stored = self.state.lock().content(&name);
-            let Some(stored) = stored else {
-                std::fs::remove_file(&path).ok();
-                continue;
-            };
-            if let Err(error) = kept::write_json(&path, &stored) {
-                tracing::warn!(path = %path.display(), %error, "failed to record a run; a restart may repeat it");
-            }
+        let mut state = self.state.lock();
+        let unsaved = std::mem::take(&mut state.unsaved);
+        let changes = unsaved.iter().map(|name| {
+            let value = state.content(name).map(|content| content.to_string().into());
+            Change { key: format!("{KEYS}{name}"), value }
+        });
+        let changes = changes.collect();
+        drop(state);
+        if let Err(error) = self.journal.write(changes) {
+            tracing::warn!(%error, "failed to record a run; a restart may repeat it");
+            self.state.lock().unsaved.extend(unsaved);
         }
     }
 }
 
 impl State {
     fn change_all(&mut self, change: &dyn Fn(&mut Series)) {
-        for (name, stored) in &mut self.files {
+        for (name, stored) in &mut self.entries {
             let before = stored.series.clone();
             change(&mut stored.series);
             if stored.series != before {
@@ -240,24 +253,24 @@ impl State {
         }
     }
 
-    /// What a file is to have; `None` if it is forgotten.
+    /// What an entry is to have; `None` if it is forgotten.
     fn content(&self, name: &str) -> Option<Value> {
         if name == HISTORY {
             return Some(json!(self.history));
         }
-        self.files.get(name).map(|stored| json!(stored))
+        self.entries.get(name).map(|stored| json!(stored))
     }
 
     fn forget_oldest(&mut self, is_job: bool) {
-        let alike = || self.files.iter().filter(|(name, _)| name.starts_with(OF_JOB) == is_job);
+        let alike = || self.entries.iter().filter(|(name, _)| name.starts_with(OF_JOB) == is_job);
         let limit = if is_job { MAX_JOBS } else { MAX_SERIES };
         let surplus = alike().count().saturating_sub(limit);
         let mut idle: Vec<_> = alike().filter(|(_, stored)| !stored.series.is_running()).collect();
         idle.sort_by_key(|(_, stored)| stored.used);
         let oldest: Vec<String> = idle.into_iter().take(surplus).map(|(name, _)| name.clone()).collect();
         for name in oldest {
-            self.files.remove(&name);
-            self.open.retain(|_, file| *file != name);
+            self.entries.remove(&name);
+            self.open.retain(|_, series| *series != name);
             self.unsaved.insert(name);
         }
     }
@@ -278,26 +291,28 @@ mod tests {
     #[test]
     fn a_flood_of_jobs_is_bounded_and_leaves_the_record_of_a_schedule_until_that_is_begun_anew() {
         let directory = tempfile::tempdir().unwrap();
-        let paths = Paths::on_disk_only(directory.path());
-        let records = RunRecords::open(&paths);
+        let journal = || Arc::new(Journal::new(directory.path().to_owned()));
+        assert!(!has_record(&journal()).unwrap());
+        let records = RunRecords::open(journal());
+        assert!(has_record(&journal()).unwrap());
         let jobs = (0..MAX_JOBS + 3).map(|number| format!("job/{number}"));
         for series in ["cronjob/close".to_owned()].into_iter().chain(jobs) {
             assert_eq!(records.decide(&pod(&series), &attempt(&series)), Admission::Begin);
             records.end(&series, End::Succeeded);
         }
         records.save();
-        assert_eq!(series_files(&paths.runs()).len(), MAX_JOBS + 1);
+        assert_eq!(journal().list(KEYS).unwrap().len(), MAX_JOBS + 2);
 
-        let again = || RunRecords::open(&paths).decide(&pod("other"), &attempt("cronjob/close"));
+        let again = || RunRecords::open(journal()).decide(&pod("other"), &attempt("cronjob/close"));
         assert!(matches!(again(), Admission::Refuse(Refusal::Succeeded(_))));
         records.put_back("copy");
         records.save();
-        assert!(RunRecords::open(&paths).was_put_back("copy"));
+        assert!(RunRecords::open(journal()).was_put_back("copy"));
 
-        begin_anew(&paths, Timestamp::UNIX_EPOCH).unwrap();
-        assert!(!RunRecords::open(&paths).was_put_back("copy"));
+        begin_anew(&journal(), Timestamp::UNIX_EPOCH).unwrap();
+        assert!(!RunRecords::open(journal()).was_put_back("copy"));
         assert!(matches!(again(), Admission::Refuse(Refusal::InDoubt(_))));
-        let unfinished = RunRecords::open(&paths).recall(&pod("job/1"), &attempt("job/1"), false);
+        let unfinished = RunRecords::open(journal()).recall(&pod("job/1"), &attempt("job/1"), false);
         assert!(matches!(unfinished, Some(Refusal::InDoubt(_))));
     }
 }

@@ -32,6 +32,8 @@ pub(crate) struct Inner {
     pub(crate) config: Config,
     pub(crate) owner: String,
     pub(crate) version_info: OnceCell<RuntimeVersion>,
+    /// The result of [`Inner::has_cgroups`].
+    pub(crate) has_cgroups: OnceCell<bool>,
     /// Held from the choice of a user namespace's IDs until the runtime lists the sandbox with them.
     pub(crate) choosing_ids: Mutex<()>,
     /// The locks of [`Inner::lock_sandbox`] that are in use, by sandbox ID.

@@ -83,12 +83,33 @@ fn runtime_error(what: &str, status: &Status) -> RuntimeError {
         Code::Unimplemented => RuntimeError::Unsupported { why },
         Code::ResourceExhausted => RuntimeError::Exhausted { why },
         // A status with a source comes from the connection, not from the runtime.
-        code if code == Code::Unavailable || std::error::Error::source(status).is_some() => {
+        code if code == Code::Unavailable
+            || std::error::Error::source(status).is_some()
+            || is_starting(status) =>
+        {
             RuntimeError::Io {
                 operation: format!("the container runtime does not respond: {what}"),
                 source: std::io::Error::other(why),
             }
         }
         _ => RuntimeError::Invalid { why },
+    }
+}
+
+/// Whether containerd is still reading its state after a start. It has no code for that, only this text.
+fn is_starting(status: &Status) -> bool {
+    status.code() == Code::Unknown && status.message() == "server is not initialized yet"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_runtime_that_is_starting_is_away_and_has_refused_nothing() {
+        let starting = runtime_error("StartContainer", &Status::unknown("server is not initialized yet"));
+        assert!(matches!(starting, RuntimeError::Io { .. }), "{starting:?}");
+        let refused = runtime_error("StartContainer", &Status::unknown("no such executable"));
+        assert!(matches!(refused, RuntimeError::Invalid { .. }), "{refused:?}");
     }
 }

@@ -24,6 +24,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::LinuxRuntime;
 use crate::convert::raw;
+use crate::freezer::Freezer;
 use crate::unseen::UnseenSandboxes;
 
 /// The combined runtime. One per node.
@@ -90,6 +91,8 @@ impl CompositeRuntime {
         wasm_images: Arc<dyn ImageService>,
         linux: LinuxRuntime,
     ) -> Self {
+        // An earlier process may have been killed during a backup.
+        Freezer::of_machine().thaw_all();
         let unseen = UnseenSandboxes::new(&linux);
         Self { wasm, wasm_images, linux, pods: Mutex::default(), unseen }
     }
@@ -403,8 +406,8 @@ impl ContainerRuntime for CompositeRuntime {
         self.of(&id.0).retire_container(id, succession);
     }
 
-    async fn flush_log(&self, id: &ContainerId) {
-        self.of(&id.0).flush_log(id).await;
+    async fn flush_log(&self, id: &ContainerId) -> Option<std::path::PathBuf> {
+        self.of(&id.0).flush_log(id).await
     }
 
     fn own_files(&self, id: &ContainerId) -> Option<std::path::PathBuf> {
@@ -425,6 +428,14 @@ impl ContainerRuntime for CompositeRuntime {
 
     fn hold_writes(&self, directory: &std::path::Path) -> std::io::Result<Box<dyn Send>> {
         self.wasm.hold_writes(directory)
+    }
+
+    fn freeze(&self, pods: &[String]) -> Box<dyn Send> {
+        Box::new(Freezer::of_machine().freeze(pods))
+    }
+
+    fn left_messages(&self) -> Vec<std::path::PathBuf> {
+        self.wasm.left_messages()
     }
 
     async fn connect(&self, sandbox: &SandboxId, port: u16) -> std::io::Result<Option<TcpStream>> {

@@ -17,6 +17,15 @@ impl Inner {
         call_with_timeout(REQUEST_TIMEOUT, "Status", client.status(request)).await.map(Features)
     }
 
+    /// Whether containers get control groups. Without root they may not, and then have neither limits nor figures of usage.
+    pub(crate) async fn has_cgroups(&self) -> bool {
+        let ask = async || {
+            let configuration = self.features().await?.configuration();
+            Ok::<_, RuntimeError>(configuration.get("disableCgroup") != Some(&Value::Bool(true)))
+        };
+        self.has_cgroups.get_or_try_init(ask).await.copied().unwrap_or(true)
+    }
+
     /// How the runtime manages control groups.
     pub(crate) async fn driver(&self) -> Result<Driver, RuntimeError> {
         let (mut client, request) = (self.client.runtime(), cri::RuntimeConfigRequest {});

@@ -21,13 +21,20 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct LinuxImages {
     pub(crate) client: Client,
+    keeps_imports: bool,
 }
 
 impl LinuxImages {
     /// The images of the runtime at this socket.
     #[must_use]
     pub fn new(client: Client) -> Self {
-        Self { client }
+        Self { client, keeps_imports: false }
+    }
+
+    /// The same, but a pull of an image that was imported returns that image.
+    #[must_use]
+    pub fn keeping_imports(self) -> Self {
+        Self { keeps_imports: true, ..self }
     }
 
     async fn find(&self, reference: &str) -> Result<Option<cri::Image>, RuntimeError> {
@@ -102,6 +109,12 @@ impl ImageService for LinuxImages {
     }
 
     async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
+        // Only a pull gives an image a name with a digest.
+        if self.keeps_imports
+            && let Some(imported) = self.status(reference).await?.filter(|image| image.digests.is_empty())
+        {
+            return Ok(imported);
+        }
         let mut tries: Vec<_> = credentials.iter().cloned().map(Some).collect();
         // Without pull secrets the runtime uses the credentials in its own configuration.
         if tries.is_empty() {
@@ -151,7 +164,9 @@ impl ImageService for LinuxImages {
             // Other users' images must stay, and so must the image for sandboxes: not every runtime reports it as pinned.
             // A release removes its images itself; no registry may have them.
             let holds = image.names.iter().any(|name| name.contains("/pause:") || is_of_release(name));
-            image.pinned |= holds || foreign.contains(&image.id);
+            // An imported image cannot be pulled again.
+            let is_imported = !image.names.is_empty() && image.digests.is_empty();
+            image.pinned |= holds || is_imported || foreign.contains(&image.id);
         }
         Ok(images)
     }

@@ -18,6 +18,7 @@ mod events;
 mod exec;
 mod features;
 mod find;
+mod freezer;
 mod host_ports;
 mod hosts;
 mod images;

@@ -71,6 +71,7 @@ impl LinuxRuntime {
             config,
             owner,
             version_info: OnceCell::new(),
+            has_cgroups: tokio::sync::OnceCell::new(),
             choosing_ids: tokio::sync::Mutex::default(),
             sandbox_locks: parking_lot::Mutex::default(),
             host_ports: HostPorts::default(),
@@ -382,6 +383,12 @@ impl ContainerRuntime for LinuxRuntime {
     }
 
     async fn container_stats(&self, id: &ContainerId) -> Result<ContainerStats, RuntimeError> {
+        // The runtime would report the usage of the group in which it runs itself.
+        if !self.inner.has_cgroups().await {
+            return Err(RuntimeError::Unsupported {
+                why: "the container has no cgroup that measures it".into(),
+            });
+        }
         let stats = self.inner.stats(raw(&id.0)).await?;
         let log = self.inner.status(raw(&id.0)).await?.log_path;
         let memory = stats.memory.unwrap_or_default();

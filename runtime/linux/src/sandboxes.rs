@@ -23,6 +23,9 @@ impl Inner {
         self.stop_other_sandboxes(&config).await?;
         let _choosing = if config.linux.own_users {
             self.features().await?.require_user_namespaces(&config.linux)?;
+            users::require_range(
+                &sampan_util::bounded::read_small_string("/proc/self/uid_map").unwrap_or_default(),
+            )?;
             let choosing = self.choosing_ids.lock().await;
             config.linux.root_id = Some(self.free_root_id().await?);
             Some(choosing)
@@ -115,6 +118,9 @@ impl Inner {
         config: SandboxConfig,
         change: fn(&Cgroups, &SandboxConfig) -> io::Result<()>,
     ) -> Result<(), RuntimeError> {
+        if !self.has_cgroups().await {
+            return Ok(());
+        }
         let driver = self.driver().await?;
         let changed = tokio::task::spawn_blocking(move || {
             change(&Cgroups::new(Path::new(cgroups::ROOT), driver), &config)

@@ -12,14 +12,16 @@
 )]
 
 use std::fs;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use sampan_cri::ImageService as _;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
+
+use crate::{Client, LinuxImages};
 
 /// The name of the image with a shell and common commands.
 pub const BUSYBOX: &str = "busybox:test";
@@ -72,11 +74,22 @@ impl Containerd {
 
     fn wait(&self) {
         let begun = Instant::now();
-        while UnixStream::connect(self.socket()).is_err() || !self.try_ctr(&["version"]).status.success() {
+        while !self.is_serving() {
             let log = || fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
             assert!(begun.elapsed() < START_TIMEOUT, "containerd does not start: {}", log());
             std::thread::sleep(Duration::from_millis(50));
         }
+    }
+
+    /// Whether the CRI responds, which is later than the rest of containerd.
+    fn is_serving(&self) -> bool {
+        let socket = self.socket();
+        // The caller may be in an asynchronous test, where no second runtime can block.
+        let ask = std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(async { LinuxImages::new(Client::new(&socket)).status(PAUSE).await.is_ok() })
+        });
+        ask.join().unwrap()
     }
 
     fn try_ctr(&self, arguments: &[&str]) -> Output {

@@ -14,6 +14,16 @@ pub(crate) fn free_root_id(taken: &[u32]) -> Option<u32> {
     RANGE.step_by(IDS_PER_POD as usize).find(|id| !taken.contains(id))
 }
 
+/// Refuses pods with a user namespace if the node has one itself that lacks their IDs. `id_map` is the node's `uid_map`.
+pub(crate) fn require_range(id_map: &str) -> Result<(), RuntimeError> {
+    let count = |line: &str| line.split_whitespace().nth(2)?.parse::<u64>().ok();
+    let mapped: u64 = id_map.lines().filter_map(count).sum();
+    if mapped == 0 || mapped >= u64::from(RANGE.end) {
+        return Ok(());
+    }
+    Err(RuntimeError::Unsupported { why: "hostUsers: false needs a node that runs as root".into() })
+}
+
 /// The mapping of a pod's IDs to the machine's; empty without a user namespace.
 pub(crate) fn mapping(sandbox: &LinuxSandbox) -> Vec<cri::IdMapping> {
     sandbox
@@ -63,6 +73,12 @@ mod tests {
             free_root_id(&[RANGE.start, RANGE.start + 2 * IDS_PER_POD]),
             Some(RANGE.start + IDS_PER_POD)
         );
+    }
+
+    #[test]
+    fn a_node_in_a_user_namespace_has_no_ids_for_pods() {
+        assert!(require_range("         0          0 4294967295\n").is_ok());
+        assert!(require_range("0 1000 1\n1 100000 65536\n").is_err());
     }
 
     #[test]

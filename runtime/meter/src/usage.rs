@@ -21,6 +21,8 @@ pub enum Use {
     Downloads,
     /// The export by OTLP.
     Telemetry,
+    /// Scheduled snapshots to a bucket.
+    Backups,
 }
 
 impl Use {
@@ -34,6 +36,7 @@ impl Use {
             Self::Pods => "pods",
             Self::Downloads => "downloads",
             Self::Telemetry => "telemetry",
+            Self::Backups => "backups",
         }
     }
 }

@@ -22,6 +22,7 @@ pub mod masquerade;
 mod netfilter;
 pub mod node_address;
 mod notifications;
+pub mod outer_loopback;
 pub mod overlay;
 pub mod own_addresses;
 mod packet;

@@ -55,11 +55,19 @@ struct Recorded {
     services: Option<String>,
 }
 
+/// The record of [`LocalPorts`], beside that of the ranges.
+const PORTS_FILE: &str = "service-ports.json";
+
 impl LoopbackRanges {
+    /// The record of the services' local ports, also on a system on which the node itself needs none.
+    pub fn port_record(&self) -> LocalPorts {
+        let open = || LocalPorts::new(self.0.file.with_file_name(PORTS_FILE));
+        self.0.local_ports.clone().unwrap_or_else(open)
+    }
+
     /// The ranges of the node that records them in `file`.
     pub fn new(file: PathBuf) -> Self {
-        let local_ports =
-            has_only_localhost().then(|| LocalPorts::new(file.with_file_name("service-ports.json")));
+        let local_ports = has_only_localhost().then(|| LocalPorts::new(file.with_file_name(PORTS_FILE)));
         Self(Arc::new(Inner { file, local_ports, pods: Mutex::default(), services: Mutex::default() }))
     }
 

@@ -62,6 +62,7 @@ impl PodNetwork {
             SetUp::Loopback { .. } => {
                 let whole =
                     config.loopback.as_ref().map_or(Ok(loopback::PODS), LoopbackRanges::reserve_pods)?;
+                sampan_resources::ports::substitute_privileged_ports(whole.addr());
                 config.part_of(whole.into())?
             }
         };

@@ -23,6 +23,11 @@ pub(crate) fn allow_routed_ipv6() -> io::Result<()> {
     turn_on(Path::new("/proc/sys/net/ipv6/ip_nonlocal_bind"))
 }
 
+/// Lets packets from loopback addresses leave by an interface.
+pub(crate) fn route_loopback(interface: &str) -> io::Result<()> {
+    std::fs::write(format!("{IPV4}/{interface}/route_localnet"), "1")
+}
+
 /// The setting by which the kernel forwards the packets that arrive at an interface. IPv6 has none before Linux 6.17, see
 /// [`forward_ipv6_on_old_kernels`].
 fn forwarding(interface: &str, family: Family) -> Option<PathBuf> {

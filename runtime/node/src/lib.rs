@@ -3,8 +3,11 @@
 
 pub mod content;
 mod endpoints;
+pub mod leftovers;
 pub mod linux;
 mod local_ports;
+mod local_services;
+mod mdns;
 pub mod node;
 mod paced_images;
 pub mod ranges;

@@ -1,5 +1,6 @@
 //! Linux containers in addition to WebAssembly, if the machine has a container runtime.
 
+pub mod import;
 pub mod installed;
 
 use std::ffi::OsStr;
@@ -168,7 +169,10 @@ async fn combine(
             });
         }
     }
-    let images = LinuxImages::new(Client::new(found.path()));
+    let mut images = LinuxImages::new(Client::new(found.path()));
+    if settings.keeps_imports {
+        images = images.keeping_imports();
+    }
     let (wasm, wasm_images) = wasm;
     let both = CompositeRuntime::new(wasm, wasm_images.clone(), runtime);
     Ok((Arc::new(both), Arc::new(CompositeImages::new(wasm_images, Arc::new(images)))))
@@ -217,7 +221,7 @@ mod tests {
     fn only_a_runtime_without_the_cri_is_given_up() {
         let refused = std::io::ErrorKind::ConnectionRefused.into();
         for (error, is_final) in [
-            (RuntimeError::Invalid { why: "server is not initialized yet".into() }, false),
+            (RuntimeError::Invalid { why: "failed to load a sandbox".into() }, false),
             (RuntimeError::Io { operation: "Version".into(), source: refused }, false),
             (RuntimeError::TimedOut { what: "Version".into() }, false),
             (RuntimeError::Unsupported { why: "unknown service".into() }, true),

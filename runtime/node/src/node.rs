@@ -8,7 +8,9 @@ use futures::future::BoxFuture;
 use sampan_agent::{NodeRouter, StandIn};
 use sampan_client::{ApiLink, SharedInformers};
 use sampan_ingress::Counts;
+use sampan_kubelet::LogStorage;
 use sampan_kubelet::disk::Overflow;
+use sampan_kubelet::paths::Paths;
 use sampan_kubelet::{ClockSkew, Kubelet};
 use sampan_network::policy::guard;
 use sampan_network::service::Slices;
@@ -150,6 +152,7 @@ fn start_infrastructure(
         slices: slices.clone(),
     };
     services::start(components, &mut informers, around)?;
+    crate::mdns::start(components, settings);
     if api.link.is_some() {
         start_overlay(components, &cluster, ranges, &network, api.client.clone(), node_router);
     }
@@ -197,6 +200,7 @@ async fn start_runtimes_and_kubelet(
     configure(&mut config, settings, process, node_router);
     config.dns = dns;
     config.overflow = Some(overflow);
+    config.journal = wasm.journal.clone();
     config.max_pods = max_pods;
     config.static_pods = Some(static_pods::follow(components, &settings.pods.manifests));
     config.api_service = ranges.service_cidr.at(1).next().map(|ip| (ip.to_string(), ranges.api_port));
@@ -213,6 +217,14 @@ async fn start_runtimes_and_kubelet(
     start_kubelet(components, settings, process, config, (network, policies, wasm, guard), node_router).await
 }
 
+/// Whether the logs of short runs may go to the journal. Logs in memory must never reach the disk, and the exporter pauses
+/// for longer than a collector does.
+fn spares_log_files(settings: &NodeSettings) -> bool {
+    settings.pods.log_storage == LogStorage::Disk
+        && !settings.pods.log_flush_interval.is_zero()
+        && !sampan_process::diagnosis::exports_pod_logs()
+}
+
 /// Starts the kubelet, and connects it with the other nodes.
 async fn start_kubelet(
     components: &mut Components,
@@ -227,9 +239,15 @@ async fn start_kubelet(
     ),
     node_router: &NodeRouter,
 ) -> Result<(), CommandError> {
+    let runtime = releases.runtime.clone();
     let releases = releases.routes(settings, config.images.clone());
     config.local_pods.iter().for_each(|handlers| process.health.set_handlers(handlers));
     let kubelet = Kubelet::new(config).await.with_context(|| "the node cannot start".to_owned())?;
+    if spares_log_files(settings) {
+        runtime.spare_log_files(Paths::new(&settings.data_dir.join("kubelet")).logs());
+    } else {
+        runtime.restore_log_files();
+    }
     if let Err(error) = process.loopback.record() {
         tracing::warn!(%error, "failed to record the node's loopback ranges: they may change at the next start");
     }
@@ -340,12 +358,21 @@ fn configure(
     config.reserved = settings.pods.reserved;
     let data_dir = settings.data_dir.clone();
     config.damage = Some(Arc::new(move || kept::findings(&data_dir, kept::Outcome::Lost)));
+    config.has_compiler_paged = Some(sampan_wasm::artifact::has_compiler_paged);
     config.image_dir = settings.data_dir.join("images");
     let others = [
         ("the database", "db"),
         ("snapshots", "snapshots"),
         ("releases", "runtime/bundles"),
         ("sampan's log", "logs"),
+    ];
+    config.kept_directories = vec![
+        (sampan_volumes::directory::Role::Database, settings.data_dir.join("db"), "damaged-"),
+        (
+            sampan_volumes::directory::Role::Keys,
+            settings.data_dir.clone(),
+            sampan_base::data_dir::REPLACED_PREFIX,
+        ),
     ];
     config.other_directories = others.map(|(name, path)| (name, settings.data_dir.join(path))).into();
 }
@@ -435,6 +462,8 @@ fn wasm_runtime(
     let registry = settings.registries.client().with_meter(process.meter.clone());
     let images = Arc::new(images.with_registry(registry).with_cluster(servers.clone()));
     let mut config = sampan_wasm::RuntimeConfig::new(settings.data_dir.join("runtime"));
+    let journal = Paths::journal(&settings.data_dir.join("kubelet"));
+    config.journal = journal.clone();
     config.network = network;
     let shared = Arc::clone(overflow);
     config.overflow = overflow.root().map(|root| sampan_wasm::Overflow {
@@ -448,6 +477,8 @@ fn wasm_runtime(
             "the global allocator is not sampan::CountingAllocator: memory limits do not include the host's buffers"
         );
     }
+    config.optimise_after = settings.optimise_after;
+    config.interfaces = settings.interfaces.clone();
     config.rotation = settings.pods.logs;
     config.log_flush_interval = sampan_process::diagnosis::log_flush_interval(settings);
     config.host_addresses = pods.host_port_addresses();
@@ -456,5 +487,5 @@ fn wasm_runtime(
     for (name, threads) in runtime.threads() {
         process.health.liveness().watch_blocking(name, threads, || ());
     }
-    Ok(WasmParts { runtime, wasm: images, servers })
+    Ok(WasmParts { runtime, wasm: images, servers, journal })
 }

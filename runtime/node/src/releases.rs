@@ -19,6 +19,7 @@ pub(crate) struct WasmParts {
     pub(crate) runtime: WasmRuntime,
     pub(crate) wasm: Arc<ImageStore>,
     pub(crate) servers: Arc<sampan_distribution::Client>,
+    pub(crate) journal: Arc<sampan_store::journal::Journal>,
 }
 
 impl WasmParts {
@@ -28,7 +29,7 @@ impl WasmParts {
         if const { LINUX_CONTAINERS.is_built } && images.has_linux() {
             load_linux = crate::linux::images(settings).map(loader);
         }
-        let Self { runtime, wasm, servers } = self;
+        let Self { runtime, wasm, servers, .. } = self;
         let (data_dir, eviction) = (settings.data_dir.clone(), settings.pods.eviction.clone());
         let installer = Installer { data_dir, eviction, wasm, images, load_linux, servers };
         installer

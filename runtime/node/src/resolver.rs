@@ -44,7 +44,9 @@ pub(crate) fn new(
     let domain = dns::CLUSTER_DOMAIN;
     let zone = Zone::new(domain, server, cidrs, serial)
         .ok_or_else(|| CommandError::new(format!("invalid cluster domain {domain:?}")))?;
-    let host = settings.opens_host.then(|| host_address(network));
+    let host = settings
+        .opens_host
+        .then(|| settings.outer_loopback.map_or_else(|| host_address(network), IpAddr::from));
     let resolver = Arc::new(Resolver::new(zone, server, Arc::new(objects), machine.clone()).with_host(host));
     Ok((resolver, NodeDns { server, domain: domain.to_owned(), machine }))
 }

@@ -387,6 +387,12 @@ pub(crate) fn start(
     own_node.on_change(move |change| by_node.node_changed(change));
     // This runs only once, so the value is not set yet.
     drop(around.network.proxy.set(proxy.clone()));
+    crate::local_services::start(
+        components,
+        &proxy,
+        &around.settings.local_services,
+        &around.process.supervisor,
+    )?;
     around.process.health.liveness().watch_tasks("the service proxy", proxy.threads().first().clone());
     let network = Arc::clone(around.network);
     components.start("forbidden connections", STOP_TIMEOUT, |shutdown| async move {
@@ -430,8 +436,7 @@ pub(crate) fn start(
 
 /// The ingress' default certificate, for the names of the node and of the host, also by multicast DNS.
 fn default_certificate(settings: &NodeSettings) -> DefaultCertificate {
-    let host = sampan_config::node_name::host();
-    let local = format!("{}.local", host.split('.').next().unwrap_or_default());
+    let (host, local) = (sampan_config::node_name::host(), sampan_config::node_name::multicast());
     let file = settings.data_dir.join("runtime/ingress/default.pem");
     DefaultCertificate { file, names: vec![settings.name.clone(), host, local] }
 }

@@ -10,6 +10,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use mimalloc::MiMalloc;
+use sampan_util::process::{begin_counting_heap, count_heap};
 
 /// The most bytes of memory with which the C library's allocator is used. Boards of 256 MB have more.
 const TINY_MACHINE: u64 = 192 << 20;
@@ -37,17 +38,20 @@ impl Allocator {
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count_heap(0, layout.size());
         // SAFETY: the caller's guarantees are passed on, here and below.
         unsafe { if uses_system() { System.alloc(layout) } else { MiMalloc.alloc(layout) } }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count_heap(0, layout.size());
         unsafe { if uses_system() { System.alloc_zeroed(layout) } else { MiMalloc.alloc_zeroed(layout) } }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        count_heap(layout.size(), 0);
         unsafe {
             if Self::is_system(block) {
                 System.dealloc(block, layout)
@@ -59,6 +63,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        count_heap(layout.size(), size);
         unsafe {
             if Self::is_system(block) {
                 System.realloc(block, layout, size)
@@ -72,6 +77,9 @@ unsafe impl GlobalAlloc for Allocator {
 /// Adapts the allocator to the machine. Call it before threads start, and not in the compiler's process, whose heap
 /// mimalloc may have to move into a file.
 pub fn configure() {
+    if std::env::var_os("SAMPAN_COUNT_HEAP").is_some_and(|value| value == "1") {
+        begin_counting_heap();
+    }
     let total = sampan_resources::memory().total;
     if (1..=SMALL_MACHINE).contains(&total) {
         mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);

@@ -1,4 +1,4 @@
-//! Reads from the API what [`sampan_readiness`] needs beside an object, for `sampan dev`, `sampan health` and the dashboard.
+//! Reads from the API what [`sampan_readiness`] needs beside an object, for `sampan dev` and the dashboard.
 
 use sampan_manifests::{Applier, ApplyError};
 use serde_json::Value;

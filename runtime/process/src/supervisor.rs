@@ -3,9 +3,12 @@
 //! The init system is notified by systemd's protocol: datagrams to the socket that `NOTIFY_SOCKET` names. Without
 //! that variable nothing is sent.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use sampan_network::Proxy;
 use tokio_util::sync::CancellationToken;
 
 use crate::components::Components;
@@ -28,10 +31,36 @@ pub enum Supervisor {
         ready: CancellationToken,
         /// Cancelled by the program to request the stop.
         stop: CancellationToken,
+        /// Gets the node's service proxy while that runs, so that the program can call services.
+        proxy: ProxySlot,
     },
 }
 
+/// The service proxy of a node, while it runs. Clones share it.
+#[derive(Clone, Default)]
+pub struct ProxySlot(Arc<Mutex<Option<Proxy>>>);
+
+impl ProxySlot {
+    /// The proxy, if it runs.
+    pub fn get(&self) -> Option<Proxy> {
+        self.0.lock().clone()
+    }
+}
+
+impl std::fmt::Debug for ProxySlot {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ProxySlot").finish_non_exhaustive()
+    }
+}
+
 impl Supervisor {
+    /// Gives the program the node's service proxy, or takes it back.
+    pub fn share_proxy(&self, running: Option<Proxy>) {
+        if let Self::Program { proxy, .. } = self {
+            *proxy.0.lock() = running;
+        }
+    }
+
     /// Whether logging, signals and standard output are sampan's.
     pub fn owns_process(&self) -> bool {
         matches!(self, Self::System)
@@ -94,7 +123,7 @@ impl Supervisor {
     pub(crate) fn is_ready(&self) -> bool {
         match self {
             Self::System => IS_READY.load(Ordering::Relaxed),
-            Self::Program { ready, stop } => ready.is_cancelled() && !stop.is_cancelled(),
+            Self::Program { ready, stop, .. } => ready.is_cancelled() && !stop.is_cancelled(),
         }
     }
 

@@ -5,14 +5,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::Bytes;
 use k8s_openapi::api::core::v1::{
     Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod,
 };
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
-use sampan_archive::MIN_RESERVE;
+use sampan_archive::{Encoder, MIN_RESERVE, Parser, Pruned};
 use sampan_backup::PartsReader;
 use sampan_volumes::data::{Outcome, PodName, Task, WORK};
+use sampan_volumes::directory::{Directory, Role};
 use sampan_volumes::{Binding, names, volume};
 use serde_json::json;
 use tokio::time::Instant;
@@ -23,6 +24,8 @@ use crate::{ClaimName, RecoveryError, Saved, SavedClaim, Survey};
 
 /// The bytes of one request of an upload.
 const PIECE: usize = 512 << 10;
+/// The longest time between two pieces.
+const MAX_SILENCE: Duration = Duration::from_secs(60);
 /// How long a new claim may take to get its volume. It may wait for nodes to list their directories.
 const BIND_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the pods of a claim may take to end.
@@ -91,7 +94,7 @@ pub async fn extract(
     sampan_archive::check_room(to, saved.size, MIN_RESERVE).map_err(failed)?;
     let mut cursor = Cursor::new(reader, survey);
     cursor.seek(&saved.part).await?;
-    let staging = crate::machine::unpack(&mut cursor, to.join(WORK)).await?;
+    let staging = crate::machine::unpack(&mut cursor, saved, to.join(WORK)).await?;
     cursor.finish().await?;
     let staged = to.join(WORK).join("whole");
     staging.commit(&staged).and_then(|()| move_up(&staged, to)).map_err(failed)
@@ -122,6 +125,28 @@ pub async fn recreate(client: &kube::Client, claim: &ClaimName) -> Result<String
         Outcome::HasData => Err(RecoveryError::HasData(vec![claim.clone()])),
         _ => Ok(place.node),
     }
+}
+
+/// Has a node remove a directory that it keeps, unless a volume names it.
+///
+/// # Errors
+/// When a volume names it, or the node refuses.
+pub async fn remove_kept(
+    client: &kube::Client,
+    node: &str,
+    directory: &Directory,
+) -> Result<(), RecoveryError> {
+    let volumes =
+        Api::<PersistentVolume>::all(client.clone()).list(&kube::api::ListParams::default()).await?;
+    // A copy has the name of its claim's directory, and a volume of the user's may lead into one.
+    let names = |held: &&PersistentVolume| match directory.role {
+        Role::Volume => directory.is_named_by(node, held),
+        _ => directory.contains(held),
+    };
+    if let Some(name) = volumes.iter().find(names).and_then(|held| held.metadata.name.as_ref()) {
+        return Err(RecoveryError::Refused(format!("the volume {name} names it")));
+    }
+    (NodeClient { client, name: node }).run(&Task::Remove { path: directory.path.clone() }).await.map(drop)
 }
 
 /// The directory of a claim; `None` if it does not exist or has no volume yet.
@@ -165,6 +190,9 @@ impl Restore<'_> {
         };
         let node = NodeClient { client: self.client, name: &place.node };
         let copy = self.label.to_owned();
+        // On a slow link this takes longer than a node waits for the first piece.
+        let mut cursor = Cursor::new(reader, survey);
+        cursor.seek(&saved.part).await?;
         let begin = Task::BeginUpload {
             copy: copy.clone(),
             path: place.path.clone(),
@@ -176,7 +204,7 @@ impl Restore<'_> {
             return Err(RecoveryError::HasData(vec![self.into.clone()]));
         }
         let restored = async {
-            self.upload(&node, Cursor::new(reader, survey), saved).await?;
+            self.upload(&node, cursor, saved).await?;
             // The pods that are stopped next say nothing about their release.
             let suspended = sampan_releases::restart::suspend_probations(self.client.clone(), true).await;
             suspended.map_err(std::io::Error::other)?;
@@ -249,16 +277,23 @@ impl Restore<'_> {
         mut cursor: Cursor,
         saved: &Saved,
     ) -> Result<(), RecoveryError> {
-        cursor.seek(&saved.part).await?;
-        let mut pending = BytesMut::new();
+        let mut parser = Parser::default();
+        let mut pruned = Pruned::new(Encoder(Vec::new()), saved.unused.clone());
         let mut offset = 0;
+        let mut sent = Instant::now();
         loop {
             let bytes = cursor.next().await?;
-            pending.extend_from_slice(bytes.as_deref().unwrap_or_default());
-            if pending.len() >= PIECE || (bytes.is_none() && !pending.is_empty()) {
-                let piece = pending.split().freeze();
+            parser.push(bytes.as_deref().unwrap_or_default(), Some(&mut pruned))?;
+            let pending = &mut pruned.sink.0;
+            // An empty piece tells the node that the upload goes on.
+            if pending.len() >= PIECE
+                || (bytes.is_none() && !pending.is_empty())
+                || sent.elapsed() >= MAX_SILENCE
+            {
+                let piece = Bytes::from(std::mem::take(pending));
                 node.upload(self.label, offset, &piece).await?;
                 offset += piece.len() as u64;
+                sent = Instant::now();
             }
             if bytes.is_none() {
                 break;

@@ -17,6 +17,7 @@ mod part;
 mod save;
 mod select;
 mod survey;
+mod versions;
 
 pub use error::RecoveryError;
 pub use part::{ClaimName, Part, SavedClaim};

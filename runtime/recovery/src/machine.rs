@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use sampan_archive::{MIN_RESERVE, Parser, Size, Staging, has_entries};
+use sampan_archive::{MIN_RESERVE, Parser, Pruned, Size, Staging, has_entries};
 use sampan_backup::PartsReader;
 use sampan_volumes::{data, directory};
 use tokio::sync::mpsc;
@@ -176,8 +176,7 @@ impl<'a> Plan<'a> {
 
     fn check_room(&self) -> Result<(), RecoveryError> {
         let Machine { data_dir, storage_dir, .. } = self.machine;
-        let of_parts: u64 = self.survey.parts.iter().map(|saved| saved.size.bytes).sum();
-        let database = self.survey.summary.size.saturating_sub(of_parts).saturating_mul(DATABASE_EXPANSION);
+        let database = self.survey.summary.snapshot_size.saturating_mul(DATABASE_EXPANSION);
         let mut own = Size { entries: 0, bytes: database };
         let mut claims = Size::default();
         let is_one_disk = device_of(data_dir) == device_of(storage_dir);
@@ -189,9 +188,25 @@ impl<'a> Plan<'a> {
         }
         for (path, size) in [(data_dir, own), (storage_dir, claims)] {
             let checked = sampan_archive::check_room(path, size, MIN_RESERVE);
-            checked.map_err(|source| RecoveryError::Place { path: path.clone(), source })?;
+            checked.map_err(|source| RecoveryError::Place {
+                path: path.clone(),
+                source: self.name_kept(source),
+            })?;
         }
         Ok(())
+    }
+
+    /// Adds what earlier restores and rollbacks have kept to an error about room.
+    fn name_kept(&self, error: std::io::Error) -> std::io::Error {
+        let Machine { data_dir, storage_dir, .. } = self.machine;
+        let entries = std::fs::read_dir(data_dir.join("db")).into_iter().flatten().flatten();
+        let databases = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("damaged-"));
+        let claims = [data::REPLACED, data::COPIES].map(|name| storage_dir.join(name));
+        let kept = claims.into_iter().chain(databases.map(|entry| entry.path()));
+        let sized = kept.map(|path| (sampan_archive::measure(&path).bytes, path));
+        let Some((bytes, path)) = sized.max().filter(|(bytes, _)| *bytes > 0) else { return error };
+        let size = sampan_util::bounded::ByteSize(bytes);
+        std::io::Error::new(error.kind(), format!("{error}; earlier data in {} takes {size}", path.display()))
     }
 
     /// Reads the backup again, and writes the parts. `label` names the directory for data that is replaced.
@@ -211,7 +226,7 @@ impl<'a> Plan<'a> {
             } else if let Some(place) = place {
                 let is_claim = matches!(saved.part, Part::Claim(_));
                 let work = if is_claim { storage_dir } else { data_dir }.join(data::WORK);
-                directories.push((saved.part.clone(), unpack(&mut cursor, work).await?, place));
+                directories.push((saved.part.clone(), unpack(&mut cursor, saved, work).await?, place));
             }
         }
         cursor.finish().await?;
@@ -278,15 +293,20 @@ fn device_of(path: &Path) -> Option<u64> {
 }
 
 /// Stages the directory at the cursor.
-pub(crate) async fn unpack(cursor: &mut Cursor, work: PathBuf) -> Result<Staging, RecoveryError> {
+pub(crate) async fn unpack(
+    cursor: &mut Cursor,
+    saved: &Saved,
+    work: PathBuf,
+) -> Result<Staging, RecoveryError> {
+    let unused = saved.unused.clone();
     let unpack = move |mut from: ChannelReader| {
-        let mut staging = Staging::create(&work, MIN_RESERVE)?;
+        let mut pruned = Pruned::new(Staging::create(&work, MIN_RESERVE)?, unused);
         let mut parser = Parser::default();
         while let Some(piece) = from.next_piece() {
-            parser.push(&piece, Some(&mut staging))?;
+            parser.push(&piece, Some(&mut pruned))?;
         }
         parser.finish()?;
-        Ok(staging)
+        Ok(pruned.sink)
     };
     consume(cursor, unpack).await
 }

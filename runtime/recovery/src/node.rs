@@ -55,7 +55,8 @@ impl NodeClient<'_> {
     /// The stream of a claim's directory; `None` if no pod has used it yet.
     pub(crate) async fn download(&self, path: &str) -> Result<Option<Body>, RecoveryError> {
         let path = percent_encoding::utf8_percent_encode(path, percent_encoding::NON_ALPHANUMERIC);
-        let request = Request::post(format!("{}?path={path}", data::call_path(self.name, data::ARCHIVE)));
+        let call = data::call_path(self.name, data::ARCHIVE);
+        let request = Request::post(format!("{call}?path={path}&{}=true", data::REVISIONS));
         let response = self.send(request, Vec::new()).await?;
         match response.status() {
             StatusCode::OK => Ok(Some(response.into_body())),

@@ -9,7 +9,8 @@ use http_body_util::BodyExt as _;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::Api;
 use sampan_archive::{Capture, Encoder, Hold};
-use sampan_backup::{Parts, Piece};
+use sampan_backup::{Attempt, BackupError, Parts, Piece};
+use sampan_releases::DataVersions;
 use sampan_util::error::chain;
 
 use tokio::sync::mpsc;
@@ -17,6 +18,7 @@ use tokio::sync::mpsc;
 use crate::node::{NodeClient, SILENCE_TIMEOUT};
 use crate::part::DIRECTORIES;
 use crate::survey::Tally;
+use crate::versions::{self, Mismatch};
 use crate::{Part, RecoveryError, Saved, SavedClaim, Selection, bound_claims};
 use sampan_util::pipe::ChannelWriter;
 
@@ -34,9 +36,11 @@ pub struct Saver {
     pub selection: Selection,
 }
 
+type Pieces = mpsc::Sender<Result<Piece, BackupError>>;
+
 /// Where the pieces of one part go.
 struct Output<'a> {
-    pieces: &'a mpsc::Sender<Piece>,
+    pieces: &'a Pieces,
     tally: Tally,
 }
 
@@ -45,38 +49,84 @@ impl Output<'_> {
         // A stream is checked as it passes, so that none counts as saved that a restore would refuse.
         self.tally.push(&bytes)?;
         // The receiver ends only together with this future.
-        drop(self.pieces.send(Piece::Data(bytes)).await);
+        drop(self.pieces.send(Ok(Piece::Data(bytes))).await);
         Ok(())
     }
 }
 
 impl Saver {
-    /// The parts. `report` gets each when it is complete, or has failed.
-    pub fn parts(self, report: impl Fn(Saved) + Send + Sync + 'static) -> Parts {
+    /// Waits until no Release is being updated, and returns the parts for a snapshot that is taken next. `waiting` gets the name of
+    /// such a Release, and `report` each part when it is complete or has failed.
+    pub async fn begin(
+        self,
+        attempt: Attempt,
+        waiting: impl Fn(&str) + Sync,
+        report: impl Fn(Saved) + Send + Sync + 'static,
+    ) -> Parts {
+        let versions = Box::pin(versions::at_rest(&self.client, &waiting)).await;
         let (sender, mut pieces) = mpsc::channel(1);
-        let work = async move { self.produce(&sender, &report).await };
+        let work = async move {
+            if let Err(outdated) = self.produce(versions, attempt, &sender, &report).await {
+                drop(sender.send(Err(outdated)).await);
+            }
+        };
         // The work is polled with the stream, so it ends when a backup is given up.
         let work = work.boxed().into_stream().filter_map(|()| std::future::ready(None));
         futures::stream::select(work, futures::stream::poll_fn(move |cx| pieces.poll_recv(cx))).boxed()
     }
 
-    async fn produce(&self, pieces: &mpsc::Sender<Piece>, report: &(dyn Fn(Saved) + Send + Sync)) {
-        let (parts, mut listing) = match self.list().await {
-            Ok((parts, None)) => (parts, Ok(())),
-            Ok((parts, Some(mistake))) => (parts, Err(RecoveryError::Refused(mistake))),
-            Err(error) => (Vec::new(), Err(error)),
+    async fn produce(
+        &self,
+        versions: Result<DataVersions, kube::Error>,
+        attempt: Attempt,
+        pieces: &Pieces,
+        report: &(dyn Fn(Saved) + Send + Sync),
+    ) -> Result<(), BackupError> {
+        let listed = async { Ok((versions?, self.list().await?)) };
+        let (versions, parts, mut listing) = match listed.await {
+            Ok((versions, (parts, None))) => (versions, parts, Ok(())),
+            Ok((versions, (parts, Some(mistake)))) => (versions, parts, Err(RecoveryError::Refused(mistake))),
+            Err(error) => (DataVersions::new(), Vec::new(), Err(error)),
         };
         for part in [Part::Listing].into_iter().chain(parts) {
-            drop(pieces.send(Piece::Begin(part.describe().into())).await);
+            drop(pieces.send(Ok(Piece::Begin(part.describe().into()))).await);
             let mut output = Output { pieces, tally: Tally::new(part.clone()) };
             let written = match part {
                 Part::Listing => std::mem::replace(&mut listing, Ok(())),
                 Part::Claim(claim) => Box::pin(self.save_claim(&claim, &mut output)).await,
                 local => self.save_local(local, &mut output).await,
             };
-            let saved = output.tally.finish(written.err().map(|error| chain(&error)));
-            drop(pieces.send(saved.failure.clone().map_or(Piece::End, Piece::Failure)).await);
+            let mut saved = output.tally.finish(written.err().map(|error| chain(&error)));
+            if let (Part::Claim(claim), Some(_)) = (&saved.part, saved.report) {
+                match Box::pin(self.check_version(claim, &versions)).await {
+                    Some(Mismatch::Overtaken(why)) if attempt == Attempt::Repeatable => {
+                        return Err(BackupError::Outdated { why });
+                    }
+                    Some(Mismatch::Overtaken(why) | Mismatch::Lasting(why)) => saved.doubt = Some(why),
+                    None => {}
+                }
+            }
+            let end = match (&saved.failure, &saved.doubt) {
+                (Some(why), _) => Piece::Failure(why.clone()),
+                (None, Some(why)) => Piece::Doubt(why.clone()),
+                (None, None) => Piece::End,
+            };
+            drop(pieces.send(Ok(end)).await);
             report(saved);
+        }
+        Ok(())
+    }
+
+    /// Tells whether a claim that has just been read belongs to the `before` versions.
+    async fn check_version(&self, claim: &SavedClaim, before: &DataVersions) -> Option<Mismatch> {
+        let after = async {
+            let mut after = sampan_releases::cluster_versions(&self.client).await?;
+            after.extend(sampan_releases::site_versions(&self.client, Some(&claim.name.namespace)).await?);
+            Ok::<_, kube::Error>(after)
+        };
+        match after.await {
+            Ok(after) => versions::mismatch(&claim.name, before, &after),
+            Err(error) => Some(Mismatch::Lasting(format!("the releases cannot be read: {}", chain(&error)))),
         }
     }
 

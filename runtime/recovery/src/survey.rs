@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 
 use bytes::Bytes;
-use sampan_archive::{Parser, Report, Size};
+use sampan_archive::{Parser, Report, Size, Unused};
 use sampan_backup::{PartsReader, Piece, Summary};
 use sampan_util::bounded::ByteSize;
 
@@ -17,11 +17,18 @@ pub struct Saved {
     pub part: Part,
     /// Why it is incomplete, and cannot be restored.
     pub failure: Option<String>,
+    /// Why it may not work after a restore, although it is complete.
+    pub doubt: Option<String>,
     /// What a directory has; `None` for other parts, and for a claim that no pod had used.
     pub report: Option<Report>,
     /// What it takes on a disk.
     pub size: Size,
+    /// The contents of its stream that a restore leaves out.
+    pub(crate) unused: Unused,
 }
+
+/// The doubt about a directory whose writers could not be held.
+const NOT_ONE_MOMENT: &str = "it was changed while it was read, so its files are not of one moment";
 
 /// A verified backup.
 #[derive(Debug)]
@@ -61,10 +68,12 @@ impl Tally {
     pub(crate) fn finish(self, failure: Option<String>) -> Saved {
         let has_stream = self.is_directory() && self.bytes > 0;
         let size = Size { entries: 0, bytes: self.bytes };
-        let mut saved = Saved { part: self.part, failure, report: None, size };
+        let mut saved =
+            Saved { part: self.part, failure, doubt: None, report: None, size, unused: self.parser.unused() };
         if has_stream && saved.failure.is_none() {
             match self.parser.finish() {
                 Ok((report, size)) => {
+                    saved.doubt = (!report.is_consistent).then(|| NOT_ONE_MOMENT.to_owned());
                     saved.report = Some(report);
                     saved.size = size;
                 }
@@ -97,6 +106,9 @@ pub async fn survey(mut reader: PartsReader) -> Result<Survey, RecoveryError> {
             }
             Piece::End => parts.extend(open.take().map(|tally| tally.finish(None))),
             Piece::Failure(why) => parts.extend(open.take().map(|tally| tally.finish(Some(why)))),
+            Piece::Doubt(why) => {
+                parts.extend(open.take().map(|tally| Saved { doubt: Some(why), ..tally.finish(None) }));
+            }
         }
     }
     match fault {
@@ -149,7 +161,7 @@ impl Cursor {
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, RecoveryError> {
         match self.reader.next().await? {
             Some(Piece::Data(bytes)) => Ok(Some(bytes)),
-            Some(Piece::End) => Ok(None),
+            Some(Piece::End | Piece::Doubt(_)) => Ok(None),
             _ => Err(has_changed()),
         }
     }
@@ -166,10 +178,10 @@ fn has_changed() -> RecoveryError {
 }
 
 impl Saved {
-    /// Whether it is complete, and of one moment.
+    /// Whether it is complete, of one moment, and of the version that the snapshot has.
     #[must_use]
     pub fn is_sound(&self) -> bool {
-        self.failure.is_none() && self.report.is_none_or(|report| report.is_consistent)
+        self.failure.is_none() && self.doubt.is_none()
     }
 }
 
@@ -196,8 +208,8 @@ impl fmt::Display for Saved {
         if report.special_files > 0 {
             write!(f, ", without {} sockets, pipes and devices", report.special_files)?;
         }
-        if !report.is_consistent {
-            f.write_str("; WARNING: it was changed while it was read, so its files are not of one moment")?;
+        if let Some(doubt) = &self.doubt {
+            write!(f, "; WARNING: {doubt}")?;
         }
         Ok(())
     }

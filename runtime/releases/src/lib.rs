@@ -21,7 +21,7 @@ mod model;
 mod node;
 mod sources;
 
-pub use api::needed_bundles;
+pub use api::{DataVersion, DataVersions, ReleaseName, cluster_versions, needed_bundles, site_versions};
 pub use leader::restore::{MAX_REPORT_SIZE, admit_node};
 pub use leader::{Grants, controller, restart};
 pub use machine::{Machine, store};

@@ -1,5 +1,7 @@
 //! Settings that are the same on all machines of a cluster and were decided at its start: address ranges.
 
+mod routed_services;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
@@ -69,6 +71,9 @@ impl ClusterCidrs {
     ) -> Result<Self, CommandError> {
         let ours = Self::from_settings(settings);
         let held = match Self::stored(store).await? {
+            Some(held) if settings.node.outer_loopback.is_some() => {
+                routed_services::migrate(store, held).await?
+            }
             Some(held) => held,
             None => ours.with_free_services(settings, loopback)?.load_or_store(store, &[]).await?,
         };

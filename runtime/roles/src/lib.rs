@@ -4,7 +4,9 @@
 
 pub mod agent;
 mod cluster_cidrs;
+pub mod factory_reset;
 mod machine;
 mod peer_clocks;
 pub mod server;
+pub mod stopped;
 pub mod ui;

@@ -14,8 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::mirror::{Mirrored, mirror};
 use crate::objects::{condition, resource, text};
 
-/// What precedes a Release's name in the annotation of a site's namespace with the version by which the site is ahead.
-pub const AHEAD_PREFIX: &str = "ahead.sampan.dev/";
+pub use sampan_api::sites::AHEAD_PREFIX;
 
 /// A site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

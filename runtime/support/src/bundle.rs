@@ -34,6 +34,8 @@ pub struct Request {
     pub store: DurableConfig,
     /// A kubeconfig for the API on this machine, or why there is none.
     pub kubeconfig: Result<String, String>,
+    /// The problems that the running service knows, or why they are unknown.
+    pub problems: Result<Vec<serde_json::Value>, String>,
     /// The node's name, for a data directory that does not record it.
     pub node: String,
     /// The configuration file and the file of registries, as the installed service names them.
@@ -71,6 +73,10 @@ pub fn write(request: &Request, file: File) -> Result<Vec<String>, Error> {
         process.node.clone_from(&request.node);
         process.log_roots = Paths::new(&request.data_dir.join("kubelet")).all_logs().collect();
     }
+    // A running node that sees its logs listed gives the short ones their files, which are read last.
+    for root in &process.log_roots {
+        drop(std::fs::read_dir(root).map(Iterator::count));
+    }
     let settings = machine::settings(&mut missing, request, &process, &mut masker);
     // Objects get half of the time, so that a large cluster leaves some for the logs.
     let objects_deadline = start + request.timeout / 2;
@@ -82,10 +88,20 @@ pub fn write(request: &Request, file: File) -> Result<Vec<String>, Error> {
     let about =
         json!({"version": version, "created": jiff::Timestamp::now().to_string(), "settings": settings});
     archive.add("bundle.json", Content::Json(about));
+    match &request.problems {
+        Ok(problems) => archive.add("problems.json", Content::Json(coverage.redact_problems(problems))),
+        Err(why) => archive.skip("problems.json", why),
+    }
     cluster.write(&mut archive, &coverage, objects_deadline);
-    logs::write_own(&mut archive, &own_logs, &coverage);
+    logs::write_own(&mut archive, &own_logs, &process, &coverage);
     machine::write(&mut archive, request, &process);
     machine::check(&mut archive, request);
+    if process.running().is_none() && request.data_dir.join("kubelet/journal").exists() {
+        archive.skip(
+            "the short logs of successful Jobs",
+            "they are in the journal, which only a running node reads",
+        );
+    }
     logs::write_pods(&mut archive, &process.log_roots, &coverage);
     runtime.shutdown_background();
     Ok(archive.finish()?)

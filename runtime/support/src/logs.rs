@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::archive::{Archive, Content};
 use crate::objects;
-use crate::process::{EVENT_LOG, OWN_LOG, ROTATED};
+use crate::process::{EVENT_LOG, OWN_LOG, Process, ROTATED};
 use crate::state::SecretCoverage;
 
 /// The most bytes of one log.
@@ -38,14 +38,21 @@ pub(crate) fn tail(files: &[PathBuf], size: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Writes the files that a server or an agent keeps in `directory`.
-pub(crate) fn write_own(archive: &mut Archive, directory: &Path, coverage: &SecretCoverage) {
+pub(crate) fn write_own(
+    archive: &mut Archive,
+    directory: &Path,
+    process: &Process,
+    coverage: &SecretCoverage,
+) {
     let size = MAX_LOG.min(archive.room / 8);
-    let read = |name: &str| {
+    let read = |name: &str, newest: Option<&PathBuf>| {
         let current = directory.join(name);
-        tail(&[current.with_added_extension(ROTATED), current], size)
+        let mut files = vec![current.with_added_extension(ROTATED), current];
+        files.extend(newest.filter(|path| path.is_file()).cloned());
+        tail(&files, size)
     };
-    archive.add_text("logs/sampan.log", read(OWN_LOG));
-    match read(EVENT_LOG) {
+    archive.add_text("logs/sampan.log", read(OWN_LOG, None));
+    match read(EVENT_LOG, process.waiting_events.as_ref()) {
         Ok(lines) => {
             let events = lines.split(|byte| *byte == b'\n').filter_map(|line| {
                 let mut event: Value = serde_json::from_slice(line).ok()?;

@@ -27,6 +27,8 @@ pub struct Process {
     pub(crate) arguments: Vec<String>,
     /// The directories of pods' logs: the one in memory depends on the process's user.
     pub(crate) log_roots: Vec<PathBuf>,
+    /// The file in memory with the events that follow those of [`EVENT_LOG`].
+    pub(crate) waiting_events: Option<PathBuf>,
 }
 
 impl Process {
@@ -34,7 +36,12 @@ impl Process {
     ///
     /// # Errors
     /// When the file cannot be written.
-    pub fn record(directory: &Path, node: &str, log_roots: Vec<PathBuf>) -> io::Result<()> {
+    pub fn record(
+        directory: &Path,
+        node: &str,
+        log_roots: Vec<PathBuf>,
+        waiting_events: Option<PathBuf>,
+    ) -> io::Result<()> {
         let arguments: Vec<String> =
             std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
         let process = Self {
@@ -44,6 +51,7 @@ impl Process {
             node: node.to_owned(),
             arguments: settings::redact_arguments(&arguments),
             log_roots,
+            waiting_events,
         };
         process.write(directory)
     }

@@ -102,6 +102,23 @@ impl SecretCoverage {
         if self.is_complete { Messages::Masked } else { Messages::Redacted }
     }
 
+    /// The list of problems without the messages that cannot be masked. That of a pod may quote its output.
+    pub(crate) fn redact_problems(&self, problems: &[Value]) -> Value {
+        let mut problems = problems.to_vec();
+        for problem in &mut problems {
+            let pod = format!("{}_{}", text(problem, "/object/namespace"), text(problem, "/object/name"));
+            let is_safe = match text(problem, "/object/kind") {
+                "Pod" => self.obstacle(&pod).is_none(),
+                // The messages of a machine are sampan's own.
+                kind => self.is_complete || kind == "Machine",
+            };
+            if let Some(message) = problem.get_mut("message").filter(|_| !is_safe) {
+                *message = crate::mask::REDACTED.into();
+            }
+        }
+        serde_json::json!({"items": problems})
+    }
+
     /// Why a pod's output cannot be masked, if it cannot.
     pub(crate) fn obstacle(&self, pod: &str) -> Option<String> {
         if !self.is_complete {

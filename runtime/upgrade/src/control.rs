@@ -32,6 +32,8 @@ pub enum Request {
     Status,
     /// Report the health and [`Status::images`].
     Images,
+    /// Report the health and [`Status::list`]. Versions before 0.7 close the connection.
+    Problems,
     /// Save a snapshot as [`Directory::snapshot`].
     Snapshot,
     /// Stop, and start again.
@@ -51,9 +53,13 @@ pub struct Status {
     pub pid: u32,
     /// Its version.
     pub version: String,
+    /// Its machine's name. Versions before 0.7 do not report it.
+    pub name: String,
+    /// The problems that it knows, for [`Request::Problems`].
+    pub list: Vec<sampan_problems::Problem>,
     /// Why it is not healthy.
     pub problems: Vec<String>,
-    /// What deserves attention although it is healthy.
+    /// What deserves attention although it is healthy, for versions before 0.7.
     pub warnings: Vec<String>,
     /// Whether a damaged file could not be repaired. The warnings name it, so that earlier versions print it too.
     pub is_damaged: bool,
@@ -63,7 +69,7 @@ pub struct Status {
     pub server_version: Option<String>,
     /// The pods of its node that are meant to run.
     pub pods: Vec<Pod>,
-    /// The names of those that report a problem with their own settings. The warnings have the problems.
+    /// The names of those that report a problem with their own settings.
     pub misconfigured_pods: Vec<String>,
     /// The IDs of their images.
     pub images: Vec<String>,

@@ -83,6 +83,12 @@ impl Directory {
         self.path.join("before.snapshot")
     }
 
+    /// The copies of the cluster's state from before the last upgrade.
+    #[must_use]
+    pub fn saved_states(&self) -> [PathBuf; 3] {
+        [self.snapshot(), self.path.join("db-before"), self.path.join("db-before.new")]
+    }
+
     /// The newest upgrade of this machine, with its outcome.
     #[must_use]
     pub fn last_upgrade(&self) -> Option<Upgrade> {

@@ -27,7 +27,9 @@ mod trigger;
 
 pub use account::Budget;
 pub use account::heap::{CountingAllocator, is_counted as has_counting_allocator};
+pub use guest::{Caller, Charge};
 pub use handler::{HandlerCall, HandlerSettings};
+pub use interfaces::custom::{CustomInterfaces, Interface};
 pub use linker::image_warnings;
 pub use logs::Rotation;
 pub use net::{HostNetwork, PodConnectivity, ResolveError, Transport};

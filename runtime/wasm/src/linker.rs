@@ -14,13 +14,14 @@ use wasmtime_wasi_http::handler::ProxyPre;
 use crate::guest::mismatch::InterfaceMismatch;
 use crate::guest::program::{CommandPre, HandlerPre, Imports, Program, RunMode, SpinV1Pre};
 use crate::guest::{CoreGuest, Guest, P2_VERSION, P3_VERSION, candidates, files, sockets};
-use crate::interfaces;
+use crate::interfaces::{self, custom::CustomInterfaces};
 
 /// Links images; several requests for the same image share the work.
 pub(crate) struct Programs {
     core: wasmtime::Linker<CoreGuest>,
     command: component::Linker<Guest>,
     handler: component::Linker<Guest>,
+    custom: CustomInterfaces,
     linked: Mutex<HashMap<String, Weak<Program>>>,
 }
 
@@ -29,11 +30,12 @@ impl Programs {
     ///
     /// # Errors
     /// When the host's functions conflict (a bug of this program).
-    pub(crate) fn new(engines: &Engines) -> wasmtime::Result<Self> {
+    pub(crate) fn new(engines: &Engines, custom: CustomInterfaces) -> wasmtime::Result<Self> {
         Ok(Self {
             core: core_linker(engines.get(EngineClass::Command))?,
             command: component_linker(engines.get(EngineClass::Command))?,
             handler: component_linker(engines.get(EngineClass::Handler))?,
+            custom,
             linked: Mutex::default(),
         })
     }
@@ -52,7 +54,7 @@ impl Programs {
         if let Some(program) = self.linked(image_id) {
             return Ok(program);
         }
-        let program = Arc::new(link_artifact(artifact, Some(self))?);
+        let program = Arc::new(link_artifact(artifact, Some(self), &self.custom)?);
         let mut linked = self.linked.lock();
         linked.retain(|_, program| program.strong_count() > 0);
         linked.insert(image_id.to_owned(), Arc::downgrade(&program));
@@ -64,7 +66,7 @@ impl Programs {
     /// # Errors
     /// As above.
     pub(crate) fn replace(&self, baseline: &Program, optimised: &Artifact) -> wasmtime::Result<()> {
-        let linked = Arc::new(link_artifact(optimised, Some(self))?);
+        let linked = Arc::new(link_artifact(optimised, Some(self), &self.custom)?);
         for (other, successor) in baseline.others.iter().zip(&linked.others) {
             other.optimised.get_or_init(|| successor.clone());
         }
@@ -74,17 +76,21 @@ impl Programs {
 }
 
 /// What a user should know about an image before running it: imports that the node lacks, exports that it never calls.
-#[must_use]
-pub fn image_warnings(artifact: &Artifact) -> Vec<String> {
-    match link_artifact(artifact, None) {
-        Ok(program) => Arc::new(program).warnings().into_iter().map(|(_, message)| message).collect(),
-        Err(error) => vec![format!("the module cannot be linked: {error:#}")],
-    }
+///
+/// # Errors
+/// When the module cannot be linked.
+pub fn image_warnings(artifact: &Artifact, custom: &CustomInterfaces) -> wasmtime::Result<Vec<String>> {
+    let program = Arc::new(link_artifact(artifact, None, custom)?);
+    Ok(program.warnings().into_iter().map(|(_, message)| message).collect())
 }
 
 /// Links an image; `shared` has the linkers of the usual engines.
-fn link_artifact(artifact: &Artifact, shared: Option<&Programs>) -> wasmtime::Result<Program> {
-    let others = artifact.others.iter().map(|other| link_artifact(other, shared).map(Arc::new));
+fn link_artifact(
+    artifact: &Artifact,
+    shared: Option<&Programs>,
+    custom: &CustomInterfaces,
+) -> wasmtime::Result<Program> {
+    let others = artifact.others.iter().map(|other| link_artifact(other, shared, custom).map(Arc::new));
     let others = others.collect::<wasmtime::Result<_>>()?;
     let config = artifact.config.clone();
     let is_usual = |engine: &wasmtime::Engine| wasmtime::Engine::same(engine, artifact.kind.engine());
@@ -104,7 +110,7 @@ fn link_artifact(artifact: &Artifact, shared: Option<&Programs>) -> wasmtime::Re
                 Some(linker) => linker.clone(),
                 None => component_linker(component.engine())?,
             };
-            let imports = interfaces::define(&mut linker, component)?;
+            let imports = interfaces::define(&mut linker, component, custom)?;
             candidates::define(&mut linker, component)?;
             // This comes last, because it defines every import that is still missing as a trap.
             let mismatch = InterfaceMismatch::of_component(&mut linker, component, artifact.flavor)?;
@@ -198,7 +204,7 @@ mod tests {
         let flavor = Flavor::Reactor;
         let source = ModuleSource { digest, flavor, bytes: ModuleBytes::Memory(bytes.into()) };
         let artifact = Artifact::new(cache.load(&source).await.unwrap(), flavor, Default::default());
-        let warnings = image_warnings(&artifact).join("\n");
+        let warnings = image_warnings(&artifact, &CustomInterfaces::default()).unwrap().join("\n");
         assert!(warnings.contains("exports wasi:http/incoming-handler"), "{warnings}");
     }
 }

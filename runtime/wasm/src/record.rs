@@ -1,12 +1,12 @@
-//! The records of sandboxes and containers on disk, from which a restarted node knows
-//! what ran before. Each has one small file, which is written when the container is created and when it ends.
+//! The records of sandboxes and containers in the node's journal, from which a restarted node knows what ran before.
+//! A container's is written when it is created and when it ends; so is the log of a short run that has no file.
 //! A container's record is on the disk before its guest runs, so that no power failure makes the node start it a second time.
 //!
 //! A restart of the node ends every container. Those that ran are listed as exited (255, `Unknown`), and the kubelet
 //! restarts them as the restart policy says.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -15,10 +15,20 @@ use sampan_cri::{
     ContainerConfig, ContainerExit, ContainerId, ContainerState, ContainerStatus, PodRef, SandboxConfig,
     SandboxId, SandboxStatus,
 };
-use sampan_util::file::{AtomicFile, Durability, Mode};
-use sampan_util::kept;
+use sampan_store::journal::{Change, Journal};
+use sampan_util::{bounded, kept};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+/// How the keys in the journal begin. An ID follows.
+const SANDBOXES: &str = "sandboxes/";
+const CONTAINERS: &str = "containers/";
+const LOGS: &str = "logs/";
+/// The directory of containers' private directories, and how the names of those begin that may pass to another container.
+const FILES: &str = "files";
+const REUSABLE: &str = "reusable-";
+/// The most bytes of all logs in the journal. It has them in memory too, and finished pods may stay in any number.
+const MAX_LOG_BYTES: usize = 256 << 10;
 
 /// Milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,10 +204,11 @@ impl std::fmt::Debug for Overflow {
     }
 }
 
-/// The directory of all records and of containers' private files.
+/// All records, and the places of containers' private files.
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
     directory: PathBuf,
+    journal: Arc<Journal>,
     overflow: Option<Overflow>,
 }
 
@@ -206,15 +217,28 @@ impl Records {
     ///
     /// # Errors
     /// When it cannot be created.
-    pub(crate) fn open(directory: PathBuf, overflow: Option<Overflow>) -> io::Result<Self> {
-        for name in ["sandboxes", "containers", "files"] {
-            fs::create_dir_all(directory.join(name))?;
+    pub(crate) fn open(
+        directory: PathBuf,
+        journal: Arc<Journal>,
+        overflow: Option<Overflow>,
+    ) -> io::Result<Self> {
+        let files = directory.join(FILES);
+        fs::create_dir_all(&files)?;
+        // Nobody knows any more whether these are unchanged.
+        for entry in fs::read_dir(&files)?.flatten() {
+            if entry.file_name().to_string_lossy().starts_with(REUSABLE) {
+                remove_tree(&entry.path());
+            }
         }
-        // A synced record is lost all the same if its directory is. A disk that cannot sync fails at the first record.
-        for parent in directory.ancestors().take(2) {
-            drop(sampan_util::file::sync_directory(parent));
+        Ok(Self { directory, journal, overflow })
+    }
+
+    /// A new directory for a container's files that may outlast it, unless the disk takes none.
+    pub(crate) fn reusable_files_of(&self, id: &ContainerId) -> Option<PathBuf> {
+        if self.overflow_in_use().is_some() {
+            return None;
         }
-        Ok(Self { directory, overflow })
+        Some(self.directory.join(FILES).join(format!("{REUSABLE}{}", id.0)))
     }
 
     /// The private directory of a container; it is created when it is needed.
@@ -242,127 +266,165 @@ impl Records {
     }
 
     /// The places that a relative path may have, the disk first.
-    fn places(&self, path: &Path) -> impl Iterator<Item = PathBuf> {
+    fn places(&self, path: PathBuf) -> impl Iterator<Item = PathBuf> {
         let overflow = self.overflow.iter().map(|overflow| &overflow.directory);
-        std::iter::once(&self.directory).chain(overflow).map(move |directory| directory.join(path))
+        std::iter::once(&self.directory).chain(overflow).map(move |directory| directory.join(&path))
     }
 
     fn overflow_in_use(&self) -> Option<&Overflow> {
         self.overflow.as_ref().filter(|overflow| (overflow.is_in_use)())
     }
 
-    /// Writes a record to the disk, or else to memory. One in memory is the newer of the two.
-    fn save<T: Serialize>(&self, path: &Path, record: &T) -> io::Result<()> {
-        let Err(error) = save(&self.directory.join(path), record) else {
+    /// Writes a record to the journal, or else to memory. One in memory is the newer of the two.
+    fn save<T: Serialize>(&self, key: String, record: &T) -> io::Result<()> {
+        let name = format!("{key}.json");
+        let Err(error) = self.journal.write(vec![Change::set(key, serde_json::to_vec(record)?)]) else {
             // A record left in memory would be taken for the newer one.
             if let Some(overflow) = &self.overflow {
-                drop(fs::remove_file(overflow.directory.join(path)));
+                drop(fs::remove_file(overflow.directory.join(name)));
             }
             return Ok(());
         };
         let Some(overflow) = self.overflow_in_use() else { return Err(error) };
-        let path = overflow.directory.join(path);
-        if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        save(&path, record)
+        let path = overflow.directory.join(name);
+        fs::create_dir_all(sampan_util::file::parent(&path))?;
+        kept::write_json(&path, record)
     }
 
     /// Writes a sandbox's record.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// When it cannot be written.
     pub(crate) fn save_sandbox(&self, record: &SandboxRecord) -> io::Result<()> {
-        self.save(&sandbox_path(&record.id), record)
+        self.save(format!("{SANDBOXES}{}", record.id.0), record)
     }
 
     /// Writes a container's record.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// When it cannot be written.
     pub(crate) fn save_container(&self, record: &ContainerRecord) -> io::Result<()> {
-        self.save(&container_path(&record.id), record)
+        self.save(format!("{CONTAINERS}{}", record.id.0), record)
     }
 
-    /// Removes a sandbox's record.
-    pub(crate) fn remove_sandbox(&self, id: &SandboxId) {
-        for path in self.places(&sandbox_path(id)) {
-            drop(fs::remove_file(path));
+    /// Writes the record of a container that has ended without a log file, after the whole log.
+    ///
+    /// # Errors
+    /// When the journal does not take them, or has no room for more logs.
+    pub(crate) fn save_with_log(&self, record: &ContainerRecord, log: Vec<u8>) -> io::Result<()> {
+        let stored: usize = self.journal.list(LOGS)?.iter().map(|(_, log)| log.len()).sum();
+        if stored + log.len() > MAX_LOG_BYTES {
+            return Err(io::ErrorKind::QuotaExceeded.into());
         }
+        let id = &record.id.0;
+        let record = Change::set(format!("{CONTAINERS}{id}"), serde_json::to_vec(record)?);
+        self.journal.write(vec![Change::set(format!("{LOGS}{id}"), log), record])
     }
 
-    /// Removes a container's record and its private files.
-    pub(crate) fn remove_container(&self, id: &ContainerId) {
-        for path in self.places(&container_path(id)) {
+    /// Gives a log that is in the journal its file, unless it has that. The journal keeps it, so the file needs no sync.
+    /// Returns the path of a file in memory if the disk takes none.
+    ///
+    /// # Errors
+    /// When no file can be written.
+    pub(crate) fn restore_log(&self, id: &ContainerId, path: &Path) -> io::Result<Option<PathBuf>> {
+        let Some(text) = self.journal.get(&format!("{LOGS}{}", id.0))? else { return Ok(None) };
+        let Err(error) = write_unless_present(path, &text) else { return Ok(None) };
+        let Some(overflow) = self.overflow_in_use() else { return Err(error) };
+        // The path ends with the names of the pod, the container and the file.
+        let within = path.ancestors().nth(3).and_then(|logs| path.strip_prefix(logs).ok()).ok_or(error)?;
+        let in_memory = overflow.logs.join(within);
+        write_unless_present(&in_memory, &text)?;
+        Ok(Some(in_memory))
+    }
+
+    /// Removes the records of containers with their private files, and then that of their sandbox, if one is given.
+    pub(crate) fn remove(&self, containers: &[ContainerId], sandbox: Option<&SandboxId>) {
+        let mut keys = Vec::new();
+        for id in containers {
+            self.remove_files(id);
+            keys.extend([LOGS, CONTAINERS].map(|kind| format!("{kind}{}", id.0)));
+        }
+        keys.extend(sandbox.map(|id| format!("{SANDBOXES}{}", id.0)));
+        for path in keys.iter().flat_map(|key| self.places(format!("{key}.json").into())) {
             drop(fs::remove_file(path));
         }
-        self.remove_files(id);
+        // What cannot be removed now is found again at the next start, and removed then.
+        drop(self.journal.write(keys.into_iter().map(Change::remove).collect()));
     }
 
     /// Removes the private files of a container that has ended.
     pub(crate) fn remove_files(&self, id: &ContainerId) {
-        for files in self.places(&files_path(id)) {
-            if let Err(error) = fs::remove_dir_all(&files)
-                && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ReadOnlyFilesystem)
-            {
-                tracing::warn!(path = %files.display(), %error, "a container's files could not be removed");
-            }
+        for files in self.places(files_path(id)) {
+            remove_tree(&files);
         }
     }
 
     /// Loads all records. Of two with the same ID, the later one is the newer.
     ///
     /// # Errors
-    /// When the directories cannot be read.
+    /// When the journal or a directory cannot be read.
     pub(crate) fn load(&self) -> io::Result<(Vec<SandboxRecord>, Vec<ContainerRecord>)> {
-        Ok((self.load_all("sandboxes")?, self.load_all("containers")?))
+        Ok((self.load_all(SANDBOXES)?, self.load_all(CONTAINERS)?))
     }
 
-    fn load_all<T: DeserializeOwned>(&self, name: &str) -> io::Result<Vec<T>> {
-        let mut records = Vec::new();
-        for directory in self.places(Path::new(name)).filter(|directory| directory.exists()) {
-            records.extend(load(&directory)?);
+    fn load_all<T: DeserializeOwned>(&self, kind: &str) -> io::Result<Vec<T>> {
+        let stored = self.journal.list(kind)?;
+        let mut records: Vec<T> =
+            stored.iter().filter_map(|(_, value)| serde_json::from_slice(value).ok()).collect();
+        for directory in self.places(kind.into()).filter(|directory| directory.is_dir()) {
+            records.extend(load_files(&directory)?);
         }
         Ok(records)
     }
 }
 
-fn files_path(id: &ContainerId) -> PathBuf {
-    Path::new("files").join(&id.0)
-}
-
-fn sandbox_path(id: &SandboxId) -> PathBuf {
-    Path::new("sandboxes").join(format!("{}.json", id.0))
-}
-
-fn container_path(id: &ContainerId) -> PathBuf {
-    Path::new("containers").join(format!("{}.json", id.0))
-}
-
-fn save<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
-    let partial = AtomicFile::create_at(path.with_extension("tmp"), path, Mode::DEFAULT)?;
-    partial.commit_with(&kept::to_json(record)?, Durability::Full)
-}
-
-fn load<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
+/// Reads the records that have a file each: those in memory, and those of versions before 0.7. The record of an earlier run
+/// never changes, so its file stays until it is removed. A node that goes back to such a version then still knows what ran.
+fn load_files<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<T>> {
     let mut records = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        if path.extension().is_none_or(|end| end != "json") {
-            // An incomplete file of an interrupted write.
-            let _ = fs::remove_file(&path);
-            continue;
-        }
-        if !path.is_file() {
-            continue;
-        }
-        // Versions before 0.7 did not sync them.
-        match kept::read_unsynced_json(&path)? {
-            Some(record) => records.push(record),
-            None => drop(fs::remove_file(&path)),
+        // Any other file is that of an interrupted write.
+        if path.extension().is_some_and(|extension| extension == "json")
+            && path.is_file()
+            && let Some(record) = kept::read_unsynced_json(&path)?
+        {
+            records.push(record);
+        } else {
+            drop(fs::remove_file(&path));
         }
     }
+    // This succeeds once the last record is gone.
+    drop(fs::remove_dir(directory));
     Ok(records)
+}
+
+/// Writes a log's file if it is missing, or a power cut has left it short or zeroed.
+fn write_unless_present(path: &Path, text: &[u8]) -> io::Result<()> {
+    let found = match bounded::read_small(path) {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => return Ok(()),
+        found => found.unwrap_or_default(),
+    };
+    let is_other = found.iter().zip(text).any(|(found, byte)| found != byte && *found != 0);
+    if is_other || (found.starts_with(text) && path.exists()) {
+        return Ok(());
+    }
+    fs::create_dir_all(sampan_util::file::parent(path))?;
+    // Without a truncation, two readers can do this at the same time.
+    fs::File::options().write(true).create(true).truncate(false).open(path)?.write_all(text)
+}
+
+fn files_path(id: &ContainerId) -> PathBuf {
+    Path::new(FILES).join(&id.0)
+}
+
+/// Removes a container's private directory, if there is one.
+pub(crate) fn remove_tree(files: &Path) {
+    if let Err(error) = fs::remove_dir_all(files)
+        && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ReadOnlyFilesystem)
+    {
+        tracing::warn!(path = %files.display(), %error, "a container's files could not be removed");
+    }
 }
 
 #[cfg(test)]
@@ -372,6 +434,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_journal_takes_logs_only_up_to_its_limit() {
+        let root = tempfile::tempdir().unwrap();
+        let journal = Arc::new(Journal::new(root.path().join("journal")));
+        let records = Records::open(root.path().join("disk"), journal, None).unwrap();
+        let save = |id: &str| {
+            let record = serde_json::json!({"id": id, "sandbox": "s", "pod": {"namespace": "n", "name": "p", "uid": "u"},
+                "name": "c", "attempt": 0, "image": "i", "image_id": "i", "created_at": 0, "log_path": "0.log"});
+            records
+                .save_with_log(&serde_json::from_value(record).unwrap(), vec![b'x'; MAX_LOG_BYTES / 2])
+                .is_ok()
+        };
+        assert_eq!(["a", "b", "c"].map(save), [true, true, false]);
+        records.remove(&[ContainerId("a".to_owned())], None);
+        assert!(save("c"));
+    }
+
+    #[test]
     fn files_go_to_memory_if_the_disk_fails_before_they_are_created() {
         let root = tempfile::tempdir().unwrap();
         let has_failed = Arc::new(AtomicBool::new(false));
@@ -379,7 +458,8 @@ mod tests {
         let failed = Arc::clone(&has_failed);
         let is_in_use = Arc::new(move || failed.load(Ordering::SeqCst));
         let overflow = Overflow { directory: memory.clone(), logs: memory.join("logs"), is_in_use };
-        let records = Records::open(root.path().join("disk"), Some(overflow)).unwrap();
+        let journal = Arc::new(Journal::new(root.path().join("journal")));
+        let records = Records::open(root.path().join("disk"), journal, Some(overflow)).unwrap();
         let id = ContainerId("c".to_owned());
         let on_disk = records.new_files_of(&id);
         has_failed.store(true, Ordering::SeqCst);

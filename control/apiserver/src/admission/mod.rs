@@ -12,6 +12,7 @@ mod default_storage_class;
 mod default_tolerations;
 mod expressions;
 mod limit_ranger;
+mod linux_warnings;
 mod matching;
 mod namespace_lifecycle;
 mod node_restriction;
@@ -147,9 +148,12 @@ pub(crate) trait Plugin: Send + Sync {
 /// while it starts, when the pods of webhooks may not run yet.
 #[derive(Default)]
 pub(crate) struct Admission {
+    is_wasm: Option<IsWasm>,
     plugins: Vec<Box<dyn Plugin>>,
     configured: Option<DynamicAdmission>,
     settings: Option<SettingsHash>,
+    /// The objects, for decisions of the registry.
+    pub(crate) objects: Option<ObjectReader>,
 }
 
 /// What the plugins need of the server's configuration.
@@ -182,6 +186,8 @@ impl Admission {
         let AdmissionConfig { ranges, is_wasm, seed } = config;
         Self {
             settings: Some(SettingsHash::new(objects.clone(), seed)),
+            is_wasm: is_wasm.clone(),
+            objects: Some(objects.clone()),
             configured: Some(DynamicAdmission {
                 policies: Policies::new(objects.clone(), Arc::clone(authorizer)),
                 webhooks: Webhooks::new(objects.clone(), client.clone(), Arc::clone(authorizer)),

@@ -29,6 +29,9 @@ pub(crate) use on_the_spot::record_action;
 use policy::{AuditSettings, Stage};
 pub(crate) use policy::{Level, Policy};
 
+/// The user as which a server reads its own objects for each scrape and each check of its health. These reads are not logged.
+pub const HEALTH_USER: &str = "sampan:health";
+
 /// The maximum number of entries that wait to be written.
 const QUEUE: usize = 4096;
 
@@ -120,7 +123,9 @@ impl Entry {
         parts: &Parts,
     ) -> Option<Self> {
         let audit_settings = log.audit_settings(user, info);
-        if audit_settings.level == Level::None {
+        let is_own_check =
+            user.name == HEALTH_USER && parts.extensions.get::<std::net::SocketAddr>().is_none();
+        if audit_settings.level == Level::None || (is_own_check && parts.method == http::Method::GET) {
             return None;
         }
         let mut event = json!({

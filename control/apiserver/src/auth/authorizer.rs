@@ -84,6 +84,9 @@ const SERVER_PATHS: &[&str] = &["/sampan/v1/members"];
 /// Where a node reports the versions of releases that its site runs, before it uses a server.
 pub const SITE_VERSIONS_PATH: &str = "/sampan/v1/site-versions";
 
+/// The list of problems.
+const PROBLEMS_PATH: &str = "/sampan/v1/problems";
+
 /// Paths that clients need before they know what they may do.
 const DISCOVERY_PATHS: &[&str] = &["/api", "/apis", "/openapi"];
 
@@ -149,6 +152,8 @@ fn extension(user: &UserInfo, path: &str) -> Decision {
         "open to everyone"
     } else if user.in_group(MASTERS) {
         "member of system:masters"
+    } else if path == PROBLEMS_PATH && user.in_group(super::ALL_AUTHENTICATED) {
+        "the list is made with the user's own rights"
     } else if user.in_group(SERVERS) && SERVER_PATHS.iter().any(|root| at_or_below(path, root)) {
         "a server of the cluster"
     } else if user.node_name().is_some() && path == SITE_VERSIONS_PATH {
@@ -214,6 +219,7 @@ mod tests {
             (&anonymous, "/sampan/v1/time", true),
             (&anonymous, "/sampan/v1/ca/x", false),
             (&anonymous, "/sampan/v1/tokens", false),
+            (&anonymous, "/sampan/v1/problems", false),
             (&node, "/sampan/v1/tokens", false),
             (&node, "/sampan/v1/snapshot", false),
             (&node, "/sampan/v1/members", false),

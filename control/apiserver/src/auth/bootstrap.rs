@@ -100,7 +100,7 @@ fn decoded(data: &str) -> String {
 }
 
 /// Compares two secrets in constant time, so that response times do not reveal how much of a guess is right.
-fn constant_time_eq(one: &str, other: &str) -> bool {
+pub(super) fn constant_time_eq(one: &str, other: &str) -> bool {
     one.len() == other.len()
         && one.bytes().zip(other.bytes()).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
 }

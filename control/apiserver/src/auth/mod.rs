@@ -8,6 +8,7 @@ pub(crate) mod jwt;
 mod node;
 pub(crate) mod rbac;
 mod revocation;
+mod static_tokens;
 mod token_user;
 mod tokens;
 mod user;
@@ -15,6 +16,7 @@ mod user;
 pub use authorizer::SITE_VERSIONS_PATH;
 pub use authorizer::{Attributes, Authorizer, BuiltInAuthorizer, Decision};
 pub use revocation::{Revocations, revoked};
+pub use static_tokens::{StaticTokenError, StaticTokens};
 pub(crate) use user::UNIT_EXTRA;
 pub use user::{KEY_EXTRA, UserInfo};
 

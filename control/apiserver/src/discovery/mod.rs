@@ -42,7 +42,7 @@ pub(crate) async fn serve(call: &Call) -> Result<Response<Body>, Status> {
         ["metrics"] => Ok(respond::bytes(
             StatusCode::OK,
             sampan_util::exposition::CONTENT_TYPE,
-            metrics::render(&call.state),
+            metrics::render(&call.state).await,
         )),
         ["metrics", "slis"] => Ok(health::indicators(&call.state).await),
         [".well-known", "openid-configuration"] => Ok(issuer::configuration(call)),

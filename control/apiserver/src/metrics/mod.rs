@@ -58,7 +58,15 @@ pub(crate) fn start(shutdown: tokio_util::sync::CancellationToken) {
 }
 
 /// The metrics as Prometheus text.
-pub(crate) fn render(state: &ServerState) -> String {
+pub(crate) async fn render(state: &ServerState) -> String {
+    let mut text = render_own(state);
+    if let Some(figures) = &state.figures {
+        text.push_str(&figures().await);
+    }
+    text
+}
+
+fn render_own(state: &ServerState) -> String {
     #[expect(clippy::cast_precision_loss, reason = "a gauge is a floating point number")]
     let float = |value: u64| value as f64;
     gauge!("sampan_store_revision").set(float(state.storage.revision().0));
@@ -73,9 +81,6 @@ pub(crate) fn render(state: &ServerState) -> String {
     render_server(state, &mut own);
     text.push_str(&own.finish());
     text.push_str(&sampan_util::process::metrics());
-    if let Some(figures) = &state.figures {
-        text.push_str(&figures());
-    }
     text
 }
 

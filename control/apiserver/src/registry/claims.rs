@@ -3,8 +3,15 @@
 //! A claim is a key of its own, written and deleted in the transaction that writes or deletes its object:
 //! nothing is given twice whichever servers write, and nothing stays taken without an object that has it. What a
 //! client leaves open is drawn; where another write took the same, it is drawn again.
+//!
+//! A node port may be held once at each site. Its key then has a list of holders, which a transaction replaces if it is unchanged.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use sampan_api::field::FieldError;
+use sampan_api::meta::ObjectMeta;
+use sampan_api::sites;
 use sampan_api::status::Status;
 use sampan_store::{Compare, Op, OpResult, RangeRequest, Revision, Storage};
 use serde_json::Value;
@@ -12,6 +19,7 @@ use serde_json::Value;
 use super::Registry;
 use crate::admission::Write;
 use crate::errors::storage_status;
+use crate::objects::ObjectReader;
 use crate::stored::ROOT;
 use sampan_kinds::strategy::claims::{Allocator, Claim};
 
@@ -31,36 +39,100 @@ pub(super) struct ClaimOps {
     pub(super) compares: Vec<Compare>,
     pub(super) success: Vec<Op>,
     pub(super) failure: Vec<Op>,
-    /// What is claimed anew, in the order of `failure`.
-    added: Vec<Claim>,
+    /// The claims that are compared, in the order of `failure`.
+    compared: Vec<(Claim, Expected)>,
+}
+
+/// What a transaction expects of a claim's key.
+#[derive(Clone, Copy)]
+enum Expected {
+    /// It does not exist. If it does, the value is taken.
+    Absent,
+    /// It is as it was read. If not, its holders must be read again.
+    Unchanged(Revision),
+}
+
+impl ClaimOps {
+    fn push(&mut self, claim: Claim, expected: Expected, holders: &[Value]) {
+        let key: Bytes = storage_key(&claim.key).into();
+        let revision = match expected {
+            Expected::Absent => Revision(0),
+            Expected::Unchanged(revision) => revision,
+        };
+        self.compares.push(Compare::ModRevision { key: key.clone(), revision });
+        self.failure.push(Op::Get { key: key.clone() });
+        self.success.push(match holders {
+            [] => Op::Delete { key, end: None },
+            [holder] => Op::Put { key, value: holder.to_string().into() },
+            several => Op::Put { key, value: Value::from(several).to_string().into() },
+        });
+        self.compared.push((claim, expected));
+    }
 }
 
 impl Registry {
     /// What has to happen to claims when an object changes from `old` to `new`.
-    pub(super) fn claims_between(
+    pub(super) async fn claims_between(
         &self,
+        write: &Write<'_>,
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> Result<ClaimOps, Status> {
-        let of = |object: Option<&Value>| object.map(|o| self.strategy.claims(o)).unwrap_or_default();
+        let of = |object: Option<&Value>| {
+            let claims = object.map(|object| self.strategy.claims(object)).unwrap_or_default();
+            // TCP and UDP may have the same port, and the first one's field is named in a refusal.
+            claims.into_iter().rev().map(|claim| (claim.key.clone(), claim)).collect::<BTreeMap<_, _>>()
+        };
         let (before, after) = (of(old), of(new));
-        let among = |claims: &[Claim], key: &str| claims.iter().any(|claim| claim.key == key);
         let mut steps = ClaimOps::default();
-        for claim in before.iter().filter(|claim| !among(&after, &claim.key)) {
-            steps.success.push(Op::Delete { key: storage_key(&claim.key).into(), end: None });
+        for claim in before.values().filter(|claim| !after.contains_key(&claim.key)) {
+            if claim.is_per_site {
+                let (revision, others) = self.other_holders(claim).await?;
+                steps.push(claim.clone(), Expected::Unchanged(revision), &others);
+            } else {
+                steps.success.push(Op::Delete { key: storage_key(&claim.key).into(), end: None });
+            }
         }
-        for claim in after {
-            if among(&before, &claim.key) || among(&steps.added, &claim.key) {
+        let Some(new) = new else { return Ok(steps) };
+        // A Service that becomes shared leaves its site, and needs its ports for itself.
+        let leaves_site = is_shared(new) && !old.is_some_and(is_shared);
+        for claim in after.into_values() {
+            if before.contains_key(&claim.key) && !(claim.is_per_site && leaves_site) {
                 continue;
             }
-            let key: bytes::Bytes = storage_key(&claim.key).into();
-            let value = serde_json::to_vec(&claim.holder).map_err(|e| Status::internal(e.to_string()))?;
-            steps.compares.push(Compare::ModRevision { key: key.clone(), revision: Revision(0) });
-            steps.failure.push(Op::Get { key: key.clone() });
-            steps.success.push(Op::Put { key, value: value.into() });
-            steps.added.push(claim);
+            let mut holders = Vec::new();
+            let mut expected = Expected::Absent;
+            if claim.is_per_site {
+                let (revision, others) = self.other_holders(&claim).await?;
+                if are_apart(write, new, &others).await? {
+                    (holders, expected) = (others, Expected::Unchanged(revision));
+                }
+            }
+            holders.push(claim.holder.clone());
+            steps.push(claim, expected, &holders);
         }
         Ok(steps)
+    }
+
+    /// Lets the objects with node ports take turns. A wave of sites would otherwise replace one list of holders all at once, and
+    /// only one of them could succeed in each round.
+    pub(super) async fn claim_turn(&self, object: &Value) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        let has_ports = self.strategy.claims(object).iter().any(|claim| claim.is_per_site);
+        if has_ports { Some(self.claim_turns.lock().await) } else { None }
+    }
+
+    /// The revision of a claim's key, and its holders but the claim's own.
+    async fn other_holders(&self, claim: &Claim) -> Result<(Revision, Vec<Value>), Status> {
+        let found = self.storage.range(RangeRequest::key(storage_key(&claim.key))).await;
+        let Some(held) = found.map_err(|e| storage_status(&e))?.kvs.pop() else {
+            return Ok((Revision(0), Vec::new()));
+        };
+        let mut holders = match serde_json::from_slice(&held.value).unwrap_or_default() {
+            Value::Array(several) => several,
+            one => vec![one],
+        };
+        holders.retain(|holder| *holder != claim.holder);
+        Ok((held.mod_revision, holders))
     }
 
     /// Why a transaction with claims did not succeed: refuses a requested value that is taken; for
@@ -73,13 +145,19 @@ impl Registry {
         results: &[OpResult],
         draw: &mut Allocator,
     ) -> Result<Put, Status> {
-        let taken = steps.added.into_iter().zip(results);
-        let taken: Vec<Claim> = taken
-            .filter(|(_, result)| matches!(result, OpResult::Got { kv: Some(_) }))
-            .map(|(c, _)| c)
-            .collect();
+        let mut taken = Vec::new();
+        let mut has_raced = false;
+        for ((claim, expected), result) in steps.compared.into_iter().zip(results) {
+            let OpResult::Got { kv } = result else { continue };
+            match expected {
+                Expected::Absent => taken.extend(kv.is_some().then_some(claim)),
+                Expected::Unchanged(revision) => {
+                    has_raced |= kv.as_ref().map_or(Revision(0), |kv| kv.mod_revision) != revision
+                }
+            }
+        }
         if taken.is_empty() {
-            return Ok(Put::Changed);
+            return Ok(if has_raced { Put::Unlucky } else { Put::Changed });
         }
         refuse(write, name, &taken, draw)?;
         for claim in &taken {
@@ -104,7 +182,8 @@ impl Registry {
         draw: &Allocator,
     ) -> Result<(), Status> {
         let mut taken = Vec::new();
-        for claim in self.claims_between(old, Some(new))?.added {
+        let compared = self.claims_between(write, old, Some(new)).await?.compared;
+        for (claim, _) in compared.into_iter().filter(|(_, expected)| matches!(expected, Expected::Absent)) {
             let found = self.storage.range(RangeRequest::key(storage_key(&claim.key))).await;
             if !found.map_err(|e| storage_status(&e))?.kvs.is_empty() {
                 taken.push(claim);
@@ -112,6 +191,47 @@ impl Registry {
         }
         refuse(write, name, &taken, draw)
     }
+}
+
+fn label<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
+    object.pointer("/metadata/labels")?.get(name)?.as_str().filter(|value| !value.is_empty())
+}
+
+fn is_shared(service: &Value) -> bool {
+    label(service, sites::SHARED_LABEL) == Some("true")
+}
+
+/// The only site whose nodes serve a Service's node ports; `None` if central nodes do.
+async fn serving_site(objects: &ObjectReader, service: &Value) -> Result<Option<String>, Status> {
+    if is_shared(service) {
+        return Ok(None);
+    }
+    let namespace = objects.core("namespaces", "", ObjectMeta::of(service).namespace()).await?;
+    Ok(namespace.and_then(|namespace| label(&namespace, sites::LABEL).map(str::to_owned)))
+}
+
+/// Whether no node serves a Service's node ports and those of one of these holders.
+async fn are_apart(write: &Write<'_>, service: &Value, holders: &[Value]) -> Result<bool, Status> {
+    if holders.is_empty() {
+        return Ok(true);
+    }
+    let Some(objects) = &write.admission.objects else { return Ok(false) };
+    let Some(own) = serving_site(objects, service).await? else { return Ok(false) };
+    for holder in holders {
+        let field = |name| {
+            holder
+                .pointer("/spec/parentRef")
+                .and_then(|parent| parent.get(name)?.as_str())
+                .unwrap_or_default()
+        };
+        let Some(other) = objects.core("services", field("namespace"), field("name")).await? else {
+            return Ok(false);
+        };
+        if serving_site(objects, &other).await?.is_none_or(|site| site == own) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn refuse(write: &Write<'_>, name: &str, taken: &[Claim], draw: &Allocator) -> Result<(), Status> {

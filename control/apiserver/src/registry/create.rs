@@ -81,9 +81,9 @@ impl Registry {
             attempt += 1;
         };
         let finalizers = meta::finalizer_warnings(&self.resource, &object, None);
-        for warning in self.strategy.warnings(&write.cx, &object).into_iter().chain(finalizers) {
-            write.warnings.add(warning);
-        }
+        let mut warnings = self.strategy.warnings(&write.cx, &object);
+        warnings.extend(finalizers);
+        write.admission.warn(write, &object, warnings).await;
         self.warn_about_newer_fields(write, &object, None);
         self.default_as_read(&write.cx.requested, &mut object);
         Ok(object)

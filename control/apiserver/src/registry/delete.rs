@@ -116,7 +116,7 @@ impl Registry {
             return Ok(Some(Deleted { object, gone }));
         }
         let revision = if gone {
-            self.remove(write.namespace, name, &current).await?
+            self.remove(write, name, &current).await?
         } else {
             match self.put(write, name, Some(&current), &object, &mut Allocator::default()).await? {
                 Put::Written(revision) => Some(revision),

@@ -77,6 +77,7 @@ pub(crate) struct Registry {
     prefix: String,
     /// The client for conversion webhooks.
     webhooks: WebhookClient,
+    claim_turns: tokio::sync::Mutex<()>,
 }
 
 /// An object as it is in the store.
@@ -105,6 +106,7 @@ impl Registry {
             cacher: caches.cacher(storage_prefix)?,
             prefix: format!("{ROOT}{storage_prefix}/"),
             webhooks: webhooks.clone(),
+            claim_turns: tokio::sync::Mutex::default(),
             resource,
         })
     }
@@ -197,7 +199,8 @@ impl Registry {
         let is_large = bytes.len() >= LARGE_WRITE;
         // A custom resource gets the defaults of its newest schema when it enters the cache.
         let pending = self.resource.custom.is_none().then(|| self.cacher.pending.add(object, bytes.clone()));
-        let mut claims = self.claims_between(old.map(|old| &old.value), Some(value))?;
+        let _turn = self.claim_turn(value).await;
+        let mut claims = Box::pin(self.claims_between(write, old.map(|old| &old.value), Some(value))).await?;
         let revision = Revision(old.map_or(0, |old| old.revision));
         let mut compares = vec![Compare::ModRevision { key: key.clone(), revision }];
         compares.append(&mut claims.compares);
@@ -219,15 +222,15 @@ impl Registry {
 
     /// Removes an object if it is still as it was, and gives back what it alone had; the revision of
     /// that.
-    async fn remove(&self, namespace: &str, name: &str, old: &Stored) -> Result<Option<u64>, Status> {
-        let key = self.key(namespace, name);
-        let mut success = vec![Op::Delete { key: key.clone(), end: None }];
-        success.extend(self.claims_between(Some(&old.value), None)?.success);
-        let txn = Txn {
-            compares: vec![Compare::ModRevision { key, revision: Revision(old.revision) }],
-            success,
-            failure: Vec::new(),
-        };
+    async fn remove(&self, write: &Write<'_>, name: &str, old: &Stored) -> Result<Option<u64>, Status> {
+        let key = self.key(write.namespace, name);
+        let _turn = self.claim_turn(&old.value).await;
+        let claims = Box::pin(self.claims_between(write, Some(&old.value), None)).await?;
+        let mut compares = vec![Compare::ModRevision { key: key.clone(), revision: Revision(old.revision) }];
+        compares.extend(claims.compares);
+        let mut success = vec![Op::Delete { key, end: None }];
+        success.extend(claims.success);
+        let txn = Txn { compares, success, failure: Vec::new() };
         let done = self.storage.txn(txn).await.map_err(|e| storage_status(&e))?;
         Ok(done.succeeded.then_some(done.revision.0))
     }

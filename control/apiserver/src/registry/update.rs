@@ -142,10 +142,9 @@ impl Registry {
         self.check_changed(write, &object, &current.value)?;
         write.admission.validate(&review, Some(&object)).await?;
         let finalizers = meta::finalizer_warnings(&self.resource, &object, Some(&current.value));
-        let warnings = self.strategy.warnings_on_update(&write.cx, &object, &current.value);
-        for warning in warnings.into_iter().chain(finalizers) {
-            write.warnings.add(warning);
-        }
+        let mut warnings = self.strategy.warnings_on_update(&write.cx, &object, &current.value);
+        warnings.extend(finalizers);
+        write.admission.warn(write, &object, warnings).await;
         self.warn_about_newer_fields(write, &object, Some(&current.value));
         if unchanged(&object, &current.value) && !self.is_stale(write.namespace, name).await? {
             // First, so that a large object does not exist once more.
@@ -169,7 +168,7 @@ impl Registry {
         draw: &mut Allocator,
     ) -> Result<Option<Value>, Status> {
         let revision = if self.is_finished(&object) {
-            self.remove(write.namespace, name, current).await?
+            self.remove(write, name, current).await?
         } else {
             match self.put(write, name, Some(current), &object, draw).await? {
                 Put::Written(revision) => Some(revision),

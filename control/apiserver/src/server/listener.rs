@@ -105,7 +105,7 @@ pub(super) async fn serve(
 }
 
 /// Renews certificates while the server runs, and as soon as the clock is set.
-async fn renew(pki: Arc<Pki>, shutdown: CancellationToken) {
+pub async fn renew(pki: Arc<Pki>, shutdown: CancellationToken) {
     let mut jumps = sampan_clock::Jumps::default();
     // The first check is at once: the clock may have been set since the certificates were loaded.
     let mut pause = Duration::ZERO;

@@ -6,7 +6,7 @@ mod bootstrap;
 mod event_limit;
 mod event_ttl;
 mod limited;
-mod listener;
+pub(crate) mod listener;
 mod local;
 
 use std::path::{Path, PathBuf};
@@ -123,6 +123,8 @@ pub struct Config {
     pub encryption: Option<EncryptionSettings>,
     /// The OpenID Connect issuer whose id tokens are accepted beside the cluster's own tokens.
     pub oidc: Option<OidcSettings>,
+    /// Further tokens that are accepted.
+    pub static_tokens: crate::auth::StaticTokens,
     /// How nodes are reached, for logs.
     pub nodes: Option<Arc<dyn NodeConnector>>,
     /// Deletes pods if `storage` is a copy.
@@ -177,6 +179,7 @@ impl Config {
             audit_policy: None,
             encryption: None,
             oidc: None,
+            static_tokens: Default::default(),
             nodes: None,
             pod_deleter: None,
             is_wasm: None,
@@ -273,6 +276,7 @@ impl ApiServer {
                 authorizer,
                 tokens,
                 oidc,
+                static_tokens: config.static_tokens,
                 audit,
                 nodes,
                 pod_deleter: config.pod_deleter,

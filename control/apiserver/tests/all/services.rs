@@ -184,3 +184,36 @@ async fn a_service_may_be_applied_again_without_what_the_server_chose() {
     assert_eq!(again["spec"], made["spec"]);
     assert_eq!(again["metadata"]["resourceVersion"], made["metadata"]["resourceVersion"]);
 }
+
+#[tokio::test]
+async fn each_site_may_have_a_node_port_that_the_centre_does_not_have() {
+    let c = cluster().await;
+    for (name, site) in [("a", "graz"), ("a2", "graz"), ("b", "oslo"), ("c", "rome")] {
+        let namespace = json!({"metadata": {"name": name, "labels": {"sampan.dev/site": site}}});
+        c.post("/api/v1/namespaces", &namespace).await.expect(201);
+    }
+    let scale = service("scale", &json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 30080}]}));
+    let mut shared = scale.clone();
+    shared["metadata"]["labels"] = json!({"sampan.dev/shared": "true"});
+    let path = |namespace: &str| format!("/api/v1/namespaces/{namespace}/services");
+    let create =
+        async |namespace, object: &Value, code| drop(c.post(&path(namespace), object).await.expect(code));
+    let delete =
+        async |namespace| drop(c.delete(&format!("{}/scale", path(namespace)), &json!({})).await.expect(200));
+
+    tokio::join!(create("a", &scale, 201), create("b", &scale, 201));
+    create("a2", &scale, 422).await;
+    create("default", &scale, 422).await;
+    create("c", &shared, 422).await;
+    let mut held = c.get(&format!("{}/scale", path("b"))).await.expect(200);
+    held["metadata"]["labels"] = shared["metadata"]["labels"].clone();
+    c.put(&format!("{}/scale", path("b")), &held).await.expect(422);
+
+    delete("a").await;
+    create("default", &scale, 422).await;
+    delete("b").await;
+    create("default", &scale, 201).await;
+    create("a", &scale, 422).await;
+    delete("default").await;
+    assert!(!taken(&*c.storage).await.contains(&"30080".to_owned()));
+}

@@ -17,7 +17,9 @@ use sampan_util::hex;
 
 /// What the names of unfinished files end with; they begin with a dot.
 const PARTIAL: &str = ".partial";
-/// No backup takes so long: an unfinished file that is older was left by a crash.
+/// How many random bytes stand before that.
+const RANDOM_BYTES: usize = 8;
+/// No backup takes so long: an unfinished file that is older was left by a crash, even if no lock tells that.
 const MAX_UNFINISHED_AGE: Duration = Duration::from_secs(24 * 3_600);
 
 pub(super) async fn create(dir: &Path, name: &str, existing: Existing) -> Result<Box<dyn Sink>, BackupError> {
@@ -28,12 +30,15 @@ pub(super) async fn create(dir: &Path, name: &str, existing: Existing) -> Result
         }
         _ => {}
     }
-    let mut random_part = [0; 8];
+    remove_abandoned(dir).await;
+    let mut random_part = [0; RANDOM_BYTES];
     random(&mut random_part)?;
     let partial = dir.join(format!(".{name}.{}{PARTIAL}", hex::encode(&random_part)));
     let to = target.clone();
     let opened = blocking(move || {
         let partial = AtomicFile::create_at(partial, &to, Mode::PRIVATE)?;
+        // The lock tells others that the file is still being written. Some file systems have none.
+        drop(partial.file().try_lock());
         Ok((File::from_std(partial.file().try_clone()?), partial))
     });
     let (file, partial) = opened.await.map_err(|source| match source.kind() {
@@ -113,14 +118,31 @@ pub(super) async fn entries(dir: &Path) -> Result<Vec<Entry>, BackupError> {
 pub(super) async fn prepare(dir: &Path) -> Result<(), BackupError> {
     let failed = |source| BackupError::io("creating", &dir.display(), source);
     tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).await.map_err(failed)?;
-    for (name, found) in files(dir).await? {
-        let unfinished = name.starts_with(".sampan-") && name.ends_with(PARTIAL);
+    remove_abandoned(dir).await;
+    Ok(())
+}
+
+/// Removes the unfinished files that interrupted saves have left. One that stays only takes room.
+async fn remove_abandoned(dir: &Path) {
+    for (name, found) in files(dir).await.unwrap_or_default() {
+        if !is_unfinished(&name) {
+            continue;
+        }
+        let path = dir.join(&name);
+        let is_unlocked = blocking(move || Ok(std::fs::File::open(path)?.try_lock().is_ok())).await;
+        // The writer of an empty file may be about to lock it.
+        let has_no_writer = found.len() > 0 && is_unlocked.unwrap_or(false);
         let age = found.modified().ok().and_then(|changed| SystemTime::now().duration_since(changed).ok());
-        if unfinished && age.is_some_and(|age| age > MAX_UNFINISHED_AGE) {
-            delete(dir, &name).await?;
+        if has_no_writer || age.is_some_and(|age| age > MAX_UNFINISHED_AGE) {
+            drop(delete(dir, &name).await);
         }
     }
-    Ok(())
+}
+
+/// Whether [`create`] has given a file this name. Other programs may end theirs in the same way.
+fn is_unfinished(name: &str) -> bool {
+    let parts = name.strip_prefix('.').and_then(|name| name.strip_suffix(PARTIAL)?.rsplit_once('.'));
+    parts.and_then(|(_, random)| hex::decode(random)).is_some_and(|random| random.len() == RANDOM_BYTES)
 }
 
 /// The regular files of a directory; of one that is not there, none.

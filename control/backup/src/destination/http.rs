@@ -2,6 +2,7 @@
 //! most carry megabytes.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,14 +19,22 @@ use sampan_http::BoxedStream;
 use sampan_http::connect::{self, Origin};
 use tokio::time::timeout;
 
+use super::traffic::{Activity, DataPlan, Watched};
+
 /// For a connection, proxy and TLS included.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// For a request, up to the answer's header: a part of a backup over a slow line takes its time.
-const ANSWER_WITHIN: Duration = Duration::from_secs(300);
+/// How long a connection may be silent before the response's header. Buffers on the way may take a whole part at once, which then
+/// needs three minutes at 256 kbit/s.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
+/// An estimate of the bytes of a connection's handshakes.
+const HANDSHAKE_BYTES: u64 = 6_000;
 
 /// Sends the object store's requests.
 #[derive(Clone, Debug)]
-pub(super) struct Connector(connect::Connector);
+pub(super) struct Connector {
+    connector: connect::Connector,
+    plan: Option<Arc<dyn DataPlan>>,
+}
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
@@ -36,16 +45,34 @@ impl HttpConnector for Connector {
 #[async_trait]
 impl HttpService for Connector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if let Some(plan) = &self.plan {
+            // Requests without a part go on at the cap: an upload that is not aborted is billed by its store.
+            let upload = request.body().content_length() as u64;
+            if request.method() == hyper::Method::PUT
+                && let Some(why) = plan.refusal(upload)
+            {
+                return Err(HttpError::new(HttpErrorKind::Unknown, io::Error::other(why)));
+            }
+            plan.record(HANDSHAKE_BYTES);
+        }
         let dialled = timeout(CONNECT_WITHIN, self.dial(request.uri())).await;
         let stream =
             dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(not_connected)?;
         let broken = |error| HttpError::new(HttpErrorKind::Request, error);
+        let activity = Activity::new();
+        let stream: BoxedStream =
+            Box::new(Watched { stream, activity: activity.clone(), plan: self.plan.clone() });
         let (mut sender, driver) = sampan_http::client::http1(stream).await.map_err(broken)?;
         // Ends with the answer's body.
-        sampan_util::spawn(driver);
-        let answer = sender.send_request(in_origin_form(request).map(sampan_http::body));
-        let answer = timeout(ANSWER_WITHIN, answer).await;
-        let answer = answer.map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))?.map_err(broken)?;
+        let driver = sampan_util::spawn(driver);
+        let answer = tokio::select! {
+            answer = sender.send_request(in_origin_form(request).map(sampan_http::body)) => answer.map_err(broken)?,
+            () = activity.silence(SILENCE_TIMEOUT) => {
+                driver.abort();
+                let silent = io::Error::other("timed out: no data was sent or received for five minutes");
+                return Err(HttpError::new(HttpErrorKind::Timeout, silent));
+            }
+        };
         Ok(answer.map(|body| {
             let body = body.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error));
             HttpResponseBody::new(body)
@@ -55,14 +82,14 @@ impl HttpService for Connector {
 
 impl Connector {
     /// A connector that follows the process's `HTTPS_PROXY` and `NO_PROXY`.
-    pub(super) fn new(tls: ClientConfig) -> Self {
-        Self(connect::Connector::new(tls, CONNECT_WITHIN))
+    pub(super) fn new(tls: ClientConfig, plan: Option<Arc<dyn DataPlan>>) -> Self {
+        Self { connector: connect::Connector::new(tls, CONNECT_WITHIN), plan }
     }
 
     /// Opens a connection, with TLS for `https`.
     async fn dial(&self, uri: &Uri) -> io::Result<BoxedStream> {
         let origin = Origin::of(uri).ok_or_else(|| io::Error::other("the endpoint is not an HTTP URL"))?;
-        self.0.connect(&origin).await
+        self.connector.connect(&origin).await
     }
 }
 

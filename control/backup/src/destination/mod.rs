@@ -4,6 +4,7 @@ mod bucket;
 mod directory;
 mod http;
 mod tls;
+mod traffic;
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::io::AsyncRead;
 
-pub use bucket::{Bucket, BucketLookup, BucketSettings, PlainHttp};
+pub use bucket::{Bucket, BucketLookup, BucketSettings, PlainHttp, UploadChecksum};
+pub use traffic::DataPlan;
 
 use crate::BackupError;
 
@@ -132,8 +134,14 @@ impl Destination {
         }
     }
 
+    /// The free bytes of a directory's disk.
+    pub(crate) async fn free_space(&self) -> Option<u64> {
+        let Self::Directory(dir) = self.clone() else { return None };
+        tokio::task::spawn_blocking(move || sampan_util::disk::available_space(&dir)).await.ok()?.ok()
+    }
+
     /// The backup of this name there.
-    pub(crate) fn at(&self, name: impl Into<String>) -> Location {
+    pub fn at(&self, name: impl Into<String>) -> Location {
         Location { destination: self.clone(), name: name.into() }
     }
 }

@@ -16,7 +16,10 @@
 //!
 //! Format 3 has [parts](crate::Piece) after the snapshot, sealed or not. Behind the private files, its chunks carry
 //! [frames](sampan_archive::frame): first those of the snapshot, then those of the parts.
+//!
+//! Format 4 is format 3 in which frames may be [compressed](compress), and parts may end as [`Piece::Doubt`]. Format 3 is only read.
 
+mod compress;
 mod piece;
 mod read;
 mod seal;
@@ -41,7 +44,9 @@ const MAGIC: &[u8; 16] = b"sampan backup\n\x1a\n";
 /// What a bare snapshot of the store begins with.
 const BARE_MAGIC: &[u8; 16] = b"sampan snapshot\n";
 /// The newest format.
-const FORMAT: u16 = 3;
+const FORMAT: u16 = 4;
+/// The one with parts that are not compressed.
+const FORMAT_PARTS: u16 = 3;
 /// The one with private files, and without parts.
 const FORMAT_PRIVATE: u16 = 2;
 /// The one without private files.
@@ -56,8 +61,8 @@ const HASH: usize = 32;
 /// Magic, format and the header's length.
 const BEGIN: usize = MAGIC.len() + 2 + 4;
 const MAX_HEADER: u32 = 64 << 10;
-/// So many bytes hold any header whole.
-pub(crate) const HEAD_BYTES: usize = BEGIN + MAX_HEADER as usize + HASH;
+/// So many bytes hold the header of any backup that a schedule has made.
+pub(crate) const HEAD_BYTES: usize = 4 << 10;
 
 /// The header of a backup, readable without the passphrase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,12 +86,16 @@ pub(crate) struct Header {
     /// Whether parts follow the snapshot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) parts: bool,
+    /// Whether their frames may be compressed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) compressed: bool,
 }
 
 impl Header {
     fn format(&self) -> u16 {
         match (self.parts, self.private) {
-            (true, _) => FORMAT,
+            (true, _) if self.compressed => FORMAT,
+            (true, _) => FORMAT_PARTS,
             (false, Some(_)) => FORMAT_PRIVATE,
             (false, None) => FORMAT_PLAIN,
         }
@@ -176,6 +185,8 @@ pub struct Summary {
     pub keys: u64,
     /// Its size in bytes, as it is stored.
     pub size: u64,
+    /// The bytes of the store's snapshot within, before compression.
+    pub snapshot_size: u64,
     /// SHA-256 in hexadecimal: of all that stands before the hash in the file; of a bare snapshot, of the file.
     pub sha256: String,
     /// Whether a passphrase is needed to restore it.
@@ -194,7 +205,7 @@ impl Summary {
     /// Whether parts follow its snapshot.
     #[must_use]
     pub fn has_parts(&self) -> bool {
-        self.shape == Shape::Backup(FORMAT)
+        matches!(self.shape, Shape::Backup(FORMAT_PARTS..))
     }
 
     fn of(header: &Header, trailer: Trailer, size: u64, hash: &[u8], opened: bool) -> Self {
@@ -207,6 +218,7 @@ impl Summary {
             revision: Revision(header.revision),
             keys: trailer.keys,
             size,
+            snapshot_size: trailer.bytes,
             sha256: hex::encode(hash),
             sealed: header.seal.is_some(),
             cost: header.seal.as_ref().map(|seal| seal.key.cost),

@@ -16,6 +16,8 @@ pub enum Piece {
     End,
     /// It is incomplete, for this reason. The rest of the backup is valid.
     Failure(String),
+    /// It is complete, but may not work after a restore, for this reason.
+    Doubt(String),
 }
 
 impl Piece {
@@ -26,15 +28,17 @@ impl Piece {
             Self::Data(bytes) => (2, bytes),
             Self::End => (3, &[]),
             Self::Failure(reason) => (4, reason.as_bytes()),
+            Self::Doubt(reason) => (5, reason.as_bytes()),
         }
     }
 
-    pub(super) fn from_frame(tag: u8, payload: &[u8]) -> Option<Self> {
+    pub(super) fn from_frame(tag: u8, payload: Vec<u8>) -> Option<Self> {
         match tag {
-            1 => Some(Self::Begin(Bytes::copy_from_slice(payload))),
-            2 => Some(Self::Data(Bytes::copy_from_slice(payload))),
+            1 => Some(Self::Begin(payload.into())),
+            2 => Some(Self::Data(payload.into())),
             3 => Some(Self::End),
-            4 => Some(Self::Failure(String::from_utf8_lossy(payload).into_owned())),
+            4 => Some(Self::Failure(String::from_utf8_lossy(&payload).into_owned())),
+            5 => Some(Self::Doubt(String::from_utf8_lossy(&payload).into_owned())),
             _ => None,
         }
     }

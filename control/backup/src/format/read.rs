@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use sampan_util::hex;
 
+use super::compress::Unpacker;
 use super::piece::{Piece, SNAPSHOT};
 use super::seal::Opener;
 use super::{
@@ -48,8 +49,13 @@ pub(crate) struct Decoder<R> {
     private_left: usize,
     /// Present in a backup with parts.
     frames: Option<Splitter>,
-    /// The pieces of parts that were read last.
+    /// The tags and payloads of the frames that were read last. They are unpacked one by one, since a chunk may have thousands.
+    packed: VecDeque<(u8, Vec<u8>)>,
+    unpacker: Unpacker,
+    /// The pieces of parts that are not handed out yet.
     pieces: VecDeque<Piece>,
+    /// What the file says about itself, from its last chunk until all frames are unpacked.
+    claimed: Option<Summary>,
     /// Whether a part has begun, so that the snapshot is complete.
     is_past_snapshot: bool,
 }
@@ -101,7 +107,10 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
             private: BytesMut::new(),
             private_left,
             frames,
+            packed: VecDeque::new(),
+            unpacker: Unpacker::default(),
             pieces: VecDeque::new(),
+            claimed: None,
             is_past_snapshot: false,
         })
     }
@@ -162,6 +171,12 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
 
     /// Reads one piece, and checks and keeps it.
     async fn step(&mut self) -> Result<(), BackupError> {
+        if let Some((tag, payload)) = self.packed.pop_front() {
+            return self.take_frame(tag, &payload);
+        }
+        if let Some(claimed) = self.claimed.take() {
+            return self.conclude(claimed);
+        }
         let read = match self.content {
             Content::Bare => self.next_bare().await?,
             _ => self.next_chunk().await?,
@@ -183,19 +198,21 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
         self.private_left -= private.len();
         self.private.extend_from_slice(&private);
         let Some(frames) = &mut self.frames else { return self.take_snapshot(read) };
-        let mut of_snapshot = Vec::new();
         let split = frames.push(&read, &mut |tag, payload| {
-            if tag == SNAPSHOT && !self.is_past_snapshot {
-                of_snapshot.push(Bytes::copy_from_slice(payload));
-            } else {
-                self.is_past_snapshot = true;
-                self.pieces
-                    .push_back(Piece::from_frame(tag, payload).ok_or(std::io::ErrorKind::InvalidData)?);
-            }
+            self.packed.push_back((tag, payload.to_vec()));
             Ok(())
         });
-        split.map_err(|_| damaged())?;
-        of_snapshot.into_iter().try_for_each(|bytes| self.take_snapshot(bytes))
+        split.map_err(|_| damaged())
+    }
+
+    fn take_frame(&mut self, tag: u8, payload: &[u8]) -> Result<(), BackupError> {
+        let (tag, payload) = self.unpacker.unpack(tag, payload).map_err(|_| damaged())?;
+        if tag == SNAPSHOT && !self.is_past_snapshot {
+            return self.take_snapshot(payload.into());
+        }
+        self.is_past_snapshot = true;
+        self.pieces.push_back(Piece::from_frame(tag, payload).ok_or_else(damaged)?);
+        Ok(())
     }
 
     fn take_snapshot(&mut self, read: Bytes) -> Result<(), BackupError> {
@@ -228,6 +245,7 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
             revision: info.revision,
             keys: info.keys,
             size: self.from.size,
+            snapshot_size: self.from.size,
             sha256: hex::encode(&self.from.hash.finalize_reset()),
             sealed: false,
             cost: None,
@@ -280,21 +298,33 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
             Content::Bare => return Err(damaged()),
         };
         let summary = Summary::of(header, trailer, self.from.size, &expected, last.is_some());
-        if let Some(last) = last {
-            self.take(last)?;
-            if self.private_left > 0 {
-                return Err(BackupError::unsound("its key files are truncated"));
-            }
-            if self.frames.as_ref().is_some_and(|frames| !frames.is_between_frames()) {
-                return Err(truncated());
-            }
-            let info = self.finish_snapshot()?;
-            if (info.revision, info.keys, info.bytes) != (summary.revision, trailer.keys, trailer.bytes) {
-                return Err(BackupError::unsound("its description does not match its contents"));
-            }
+        let Some(last) = last else {
+            self.summary = Some(summary);
+            return Ok(None);
+        };
+        self.take(last)?;
+        if self.private_left > 0 {
+            return Err(BackupError::unsound("its key files are truncated"));
+        }
+        if self.frames.as_ref().is_some_and(|frames| !frames.is_between_frames()) {
+            return Err(truncated());
+        }
+        if self.packed.is_empty() {
+            self.conclude(summary)?;
+        } else {
+            self.claimed = Some(summary);
+        }
+        Ok(None)
+    }
+
+    /// Checks the whole snapshot against what the file says about it.
+    fn conclude(&mut self, summary: Summary) -> Result<(), BackupError> {
+        let info = self.finish_snapshot()?;
+        if (info.revision, info.keys, info.bytes) != (summary.revision, summary.keys, summary.snapshot_size) {
+            return Err(BackupError::unsound("its description does not match its contents"));
         }
         self.summary = Some(summary);
-        Ok(None)
+        Ok(())
     }
 }
 

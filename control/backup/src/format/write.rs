@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use sampan_archive::frame;
 use sha2::{Digest, Sha256};
 
+use super::compress::Packer;
 use super::piece::{Piece, SNAPSHOT};
 use super::{CHUNK, HASH, Header, LAST_CHUNK_FLAG, Sealer, Summary, Trailer, preamble};
 use crate::BackupError;
@@ -13,6 +14,8 @@ pub(crate) struct Encoder {
     header: Header,
     bound: [u8; HASH],
     sealer: Option<Sealer>,
+    /// Present in a backup with parts.
+    packer: Option<Packer>,
     hash: Sha256,
     size: u64,
     taken: u64,
@@ -25,10 +28,12 @@ impl Encoder {
     /// files.
     pub(crate) fn new(header: Header, sealer: Option<Sealer>, private: &[u8]) -> Result<Self, BackupError> {
         let (begin, bound) = preamble(&header)?;
+        let packer = header.compressed.then(Packer::new).transpose().map_err(BackupError::Incoming)?;
         let mut encoder = Self {
             header,
             bound,
             sealer,
+            packer,
             hash: Sha256::new(),
             size: 0,
             taken: 0,
@@ -46,17 +51,23 @@ impl Encoder {
         if !self.header.parts {
             return self.append(bytes);
         }
-        bytes.chunks(CHUNK).try_for_each(|bytes| self.frame(SNAPSHOT, bytes))
+        bytes.chunks(CHUNK).try_for_each(|bytes| self.packed_frame(SNAPSHOT, bytes))
     }
 
     /// The next piece of a part, after the whole snapshot.
     pub(crate) fn push_piece(&mut self, piece: &Piece) -> Result<(), BackupError> {
         let (tag, payload) = piece.to_frame();
         match piece {
-            Piece::Data(_) => payload.chunks(CHUNK).try_for_each(|bytes| self.frame(tag, bytes)),
-            Piece::Failure(_) => self.frame(tag, payload.get(..CHUNK).unwrap_or(payload)),
+            Piece::Data(_) => payload.chunks(CHUNK).try_for_each(|bytes| self.packed_frame(tag, bytes)),
+            Piece::Failure(_) | Piece::Doubt(_) => self.frame(tag, payload.get(..CHUNK).unwrap_or(payload)),
             Piece::Begin(_) | Piece::End => self.frame(tag, payload),
         }
+    }
+
+    fn packed_frame(&mut self, tag: u8, payload: &[u8]) -> Result<(), BackupError> {
+        let Some(packer) = &mut self.packer else { return self.frame(tag, payload) };
+        let (tag, payload) = packer.pack(tag, payload).map_err(BackupError::Incoming)?;
+        self.frame(tag, &payload)
     }
 
     fn frame(&mut self, tag: u8, payload: &[u8]) -> Result<(), BackupError> {

@@ -1,5 +1,6 @@
 //! Backups by schedule: when, how many are kept, and the task that makes them.
 
+mod catalog;
 mod plan;
 mod retain;
 mod runner;
@@ -11,8 +12,9 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use sampan_api::cron;
 
-pub use retain::{Retention, retain};
-pub use runner::{Clock, KeySource, PartsSource, Runner};
+pub use catalog::{Catalog, Stored};
+pub use retain::Retention;
+pub use runner::{Clock, KeySource, Observer, Outcome, PartsSource, Runner};
 
 use crate::BackupError;
 

@@ -40,6 +40,11 @@ impl Progress {
         self.failed = Some((at, failures.saturating_add(1)));
     }
 
+    /// The cause of the last failure is gone, so there is no need to wait.
+    pub(super) fn recover(&mut self) {
+        self.failed = None;
+    }
+
     /// A backup was begun at `time` and is complete.
     pub(super) fn succeed(&mut self, time: Timestamp, at: Duration) {
         *self = Self { done_to: Some(time), failed: None, succeeded: Some(at) };

@@ -3,7 +3,8 @@
 use std::num::NonZeroUsize;
 use std::str::FromStr;
 
-use crate::{BackupError, Listed};
+use super::Stored;
+use crate::BackupError;
 
 /// How many backups are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,45 +31,85 @@ impl FromStr for Retention {
     }
 }
 
-/// Which of a cluster's backups to delete, oldest first. The newer one has the higher revision, or, at
-/// the same revision, the later time: revisions never go back, but clocks do.
-pub fn retain(backups: &[Listed], retention: Retention) -> Vec<Listed> {
-    let mut newest_first: Vec<_> = backups.iter().collect();
-    newest_first.sort_by(|a, b| (b.revision, b.time, &b.name).cmp(&(a.revision, a.time, &a.name)));
-    newest_first.into_iter().skip(retention.count.get()).rev().cloned().collect()
+/// A backup that can go, and the newer one that has everything of it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Surplus<'a> {
+    pub(super) backup: &'a Stored,
+    pub(super) successor: &'a Stored,
+}
+
+/// Which of this cluster's backups can go if the newest `count` stay, oldest first. One that has a part which all newer ones lack
+/// stays too, so the last sound one always does.
+///
+/// The newer one has the higher revision, or, at the same revision, the later time: revisions never go back, but clocks do.
+pub(super) fn surplus(backups: &[Stored], count: NonZeroUsize) -> Vec<Surplus<'_>> {
+    let mut own: Vec<&Stored> = backups.iter().filter(|backup| backup.is_own).collect();
+    own.sort_by_key(|backup| {
+        std::cmp::Reverse((backup.listed.revision, backup.listed.time, &backup.listed.name))
+    });
+    let mut kept: Vec<&Stored> = Vec::new();
+    let mut surplus = Vec::new();
+    for (position, backup) in own.into_iter().enumerate() {
+        match kept.iter().find(|newer| newer.lacks.is_subset(&backup.lacks)) {
+            Some(successor) if position >= count.get() => surplus.push(Surplus { backup, successor }),
+            _ => kept.push(backup),
+        }
+    }
+    surplus.reverse();
+    surplus
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::BackupName;
+    use crate::{BackupName, Listed};
     use sampan_store::Revision;
 
-    fn listed(time: &str, revision: u64) -> Listed {
+    fn stored(time: &str, revision: u64, lacks: &str) -> Stored {
         let name = BackupName::new("n", time.parse().unwrap(), Revision(revision));
-        Listed { name: name.to_string(), node: name.node, time: name.time, revision: name.revision, size: 1 }
+        let listed = Listed {
+            name: name.to_string(),
+            node: name.node,
+            time: name.time,
+            revision: name.revision,
+            size: 1,
+        };
+        Stored { listed, is_own: true, lacks: lacks.chars().map(String::from).collect() }
+    }
+
+    fn deleted(backups: &[Stored], count: usize) -> Vec<Stored> {
+        surplus(backups, count.try_into().unwrap()).iter().map(|surplus| surplus.backup.clone()).collect()
     }
 
     #[test]
-    fn the_newest_stay() {
-        let day = |day: u64| listed(&format!("2026-11-{day:02}T00:00:00Z"), 100 + day);
-        let all: Vec<_> = [3, 1, 5, 2, 4].into_iter().map(day).collect();
-        let table = [("1", vec![1, 2, 3, 4]), ("3", vec![1, 2]), ("5", vec![]), ("9", vec![])];
-        for (count, deleted) in table {
-            let expected: Vec<_> = deleted.into_iter().map(day).collect();
-            assert_eq!(retain(&all, count.parse().unwrap()), expected, "{count}");
+    fn the_newest_stay_and_so_does_the_last_with_each_part() {
+        // What each backup lacks, the oldest first; how many stay; the positions of those that go.
+        let table: [(&[&str], usize, &[usize]); 7] = [
+            (&["", "", "", "", ""], 1, &[0, 1, 2, 3]),
+            (&["", "", "", "", ""], 3, &[0, 1]),
+            (&["", ""], 5, &[]),
+            (&[], 1, &[]),
+            (&["", "", "a", "a", "a"], 2, &[0, 2]),
+            (&["", "b", "a"], 1, &[]),
+            (&["ab", "a", ""], 1, &[0, 1]),
+        ];
+        for (lacks, count, expected) in table {
+            let of_day =
+                |(day, lacks): (u64, &&str)| stored(&format!("2026-11-{day:02}T00:00:00Z"), day, lacks);
+            let all: Vec<Stored> = (1..).zip(lacks).map(of_day).collect();
+            let expected: Vec<Stored> = expected.iter().map(|position| all[*position].clone()).collect();
+            assert_eq!(deleted(&all, count), expected, "{lacks:?} {count}");
         }
-        assert_eq!(retain(&[], Retention::default()), []);
     }
 
     #[test]
     fn a_clock_that_was_wrong_does_not_cost_the_newest_backup() {
-        let wrong = listed("2099-01-01T00:00:00Z", 10);
-        let before = listed("1970-01-01T00:00:00Z", 12);
-        let same = listed("2026-11-21T00:00:00Z", 12);
-        let all = [wrong.clone(), before.clone(), same.clone()];
-        assert_eq!(retain(&all, "1".parse().unwrap()), [wrong.clone(), before]);
-        assert_eq!(retain(&all, "2".parse().unwrap()), [wrong]);
+        let wrong = stored("2099-01-01T00:00:00Z", 10, "");
+        let before = stored("1970-01-01T00:00:00Z", 12, "");
+        let same = stored("2026-11-21T00:00:00Z", 12, "");
+        let all = [wrong.clone(), before.clone(), same];
+        assert_eq!(deleted(&all, 1), [wrong.clone(), before]);
+        assert_eq!(deleted(&all, 2), [wrong]);
     }
 
     #[test]

@@ -1,41 +1,65 @@
 //! The task that makes backups by schedule, on the server that leads.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
-
+use std::num::NonZeroUsize;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::StreamExt as _;
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _};
 use jiff::Timestamp;
 use sampan_store::Storage;
-use sha2::{Digest as _, Sha256};
-
+use sampan_util::error::chain;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::catalog::{Catalog, mark_of, write_mark};
 use super::plan::{Progress, Step};
-use super::{Retention, Schedule, retain};
+use super::retain::{Surplus, surplus};
+use super::{Retention, Schedule};
 use crate::format::Piece;
-use crate::open::cluster_of;
-use crate::save::{Origin, Parts, SaveOptions, Seal, save_named};
-use crate::{BackupError, BackupName, Destination, Existing, KeyFiles, Listed, Location, list};
-use sampan_util::error::chain;
+use crate::save::{Attempt, Origin, Parts, SaveOptions, Seal, save_named};
+use crate::{BackupError, BackupName, Destination, Existing, KeyFiles, Location};
 
 /// After so many failed listings in a row, backups are made without one: keys that may only write never
 /// see the backups that there are.
 const MAX_FAILED_LISTINGS: u32 = 3;
 
-/// The suffix of the file beside a backup of which parts have failed. It has a line with a hash of each one's name.
-const INCOMPLETE: &str = ".incomplete";
-/// The most bytes that are read of such a file.
-const MAX_MARK: u64 = 1 << 20;
-
 /// Reads the cluster's private files; short, so it may block.
 pub type KeySource = Arc<dyn Fn() -> std::io::Result<KeyFiles> + Send + Sync>;
 
-/// Begins the parts of a backup.
-pub type PartsSource = Arc<dyn Fn() -> Parts + Send + Sync>;
+/// Begins the parts of a backup. The snapshot is taken when it has returned.
+pub type PartsSource = Arc<dyn Fn(Attempt) -> BoxFuture<'static, Parts> + Send + Sync>;
+
+/// What has become of a scheduled backup.
+#[derive(Debug)]
+pub enum Outcome {
+    /// It has this name.
+    Saved {
+        /// Its name at its destination.
+        name: String,
+        /// A sentence for each part that is missing or in doubt.
+        flaws: Vec<String>,
+    },
+    /// There is none, and it is tried again.
+    Failed(BackupError),
+}
+
+/// Follows the work of a [`Runner`].
+#[async_trait]
+pub trait Observer: Send + Sync {
+    /// Called before each backup. An error is its outcome.
+    async fn admit(&self, destination: &Destination) -> Result<(), BackupError>;
+
+    /// When a backup was due according to an earlier run. A machine may be off at each of the schedule's times.
+    async fn due(&self, _destination: &Destination) -> Option<Timestamp> {
+        None
+    }
+
+    /// Called after each backup, when the old ones are deleted.
+    async fn record(&self, destination: &Destination, begun: Timestamp, outcome: Outcome);
+}
 
 /// Returns the wall clock's time.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
@@ -62,6 +86,8 @@ pub struct Runner {
     pub private: Option<KeySource>,
     /// What each backup carries after its snapshot.
     pub parts: Option<PartsSource>,
+    /// Gets the outcomes.
+    pub observer: Arc<dyn Observer>,
     /// Whether this server leads.
     pub leads: watch::Receiver<bool>,
     /// What time it is; [`Timestamp::now`] outside tests.
@@ -89,13 +115,6 @@ impl Runner {
     }
 }
 
-/// The lines of a file with [`INCOMPLETE`].
-async fn read_lines(location: &Location) -> Result<BTreeSet<String>, BackupError> {
-    let read = sampan_util::bounded::read_to_end_async(location.read().await?, MAX_MARK).await;
-    let bytes = read.map_err(|error| BackupError::io("reading", location, error))?;
-    Ok(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect())
-}
-
 /// The backups of one destination.
 struct DestinationSchedule<'a> {
     runner: &'a Runner,
@@ -106,10 +125,11 @@ struct DestinationSchedule<'a> {
     progress: Progress,
     /// Where the monotonic clock is read from.
     origin: Instant,
-    /// The clusters of the backups here, by their headers; `None` where they have none.
-    clusters: HashMap<String, Option<String>>,
+    catalog: Catalog,
     /// How many listings failed in a row.
     failed_listings: u32,
+    /// Whether the last backup has failed for want of its disk, which costs nothing to check again.
+    awaits_mount: bool,
 }
 
 impl<'a> DestinationSchedule<'a> {
@@ -122,8 +142,9 @@ impl<'a> DestinationSchedule<'a> {
             leads,
             progress,
             origin: Instant::now(),
-            clusters: HashMap::new(),
+            catalog: Catalog::new(destination.clone(), runner.origin.cluster.clone()),
             failed_listings: 0,
+            awaits_mount: false,
         }
     }
 
@@ -137,7 +158,13 @@ impl<'a> DestinationSchedule<'a> {
             match step {
                 Step::List => self.list_backups().await,
                 Step::Run => self.back_up().await,
-                Step::Wait(time) => self.wait(time).await,
+                Step::Wait(time) => {
+                    self.wait(time).await;
+                    if self.awaits_mount && self.runner.observer.admit(self.destination).await.is_ok() {
+                        self.awaits_mount = false;
+                        self.progress.recover();
+                    }
+                }
             }
         }
     }
@@ -157,17 +184,19 @@ impl<'a> DestinationSchedule<'a> {
     }
 
     async fn list_backups(&mut self) {
-        match self.own_backups().await {
-            Ok(ours) => {
-                let newest = ours.iter().map(|backup| backup.time).max();
-                self.progress.record_newest(newest, self.now());
+        let due = self.runner.observer.due(self.destination).await;
+        let before_due = due.and_then(|due| due.checked_sub(jiff::SignedDuration::from_secs(1)).ok());
+        match self.catalog.list().await {
+            Ok(all) => {
+                let newest = all.iter().filter(|backup| backup.is_own).map(|backup| backup.listed.time).max();
+                self.progress.record_newest(newest.or(before_due), self.now());
                 self.failed_listings = 0;
             }
             Err(error) => {
                 self.fail("failed to list backups", &error);
                 self.failed_listings += 1;
                 if self.failed_listings >= MAX_FAILED_LISTINGS {
-                    self.progress.record_newest(None, self.now());
+                    self.progress.record_newest(before_due, self.now());
                     self.failed_listings = 0;
                 }
             }
@@ -177,15 +206,21 @@ impl<'a> DestinationSchedule<'a> {
     async fn back_up(&mut self) {
         let _turn = if self.runner.parts.is_some() { Some(self.turn.lock().await) } else { None };
         let begun = self.now();
-        match self.save(begun).await {
-            Ok(()) => {
+        let outcome = match Box::pin(self.save_with_room()).await {
+            Ok(saved) => {
                 self.progress.succeed(begun, self.origin.elapsed());
                 if let Err(error) = self.prune().await {
                     tracing::warn!(place = %self.destination, error = chain(&error), "failed to delete old backups");
                 }
+                saved
             }
-            Err(error) => self.fail("the backup failed", &error),
-        }
+            Err(error) => {
+                self.fail("the backup failed", &error);
+                Outcome::Failed(error)
+            }
+        };
+        self.awaits_mount = matches!(outcome, Outcome::Failed(BackupError::NotMounted { .. }));
+        self.runner.observer.record(self.destination, begun, outcome).await;
     }
 
     fn fail(&mut self, what: &str, error: &BackupError) {
@@ -193,109 +228,194 @@ impl<'a> DestinationSchedule<'a> {
         self.progress.fail(self.origin.elapsed());
     }
 
-    async fn save(&mut self, begun: Timestamp) -> Result<(), BackupError> {
-        let Runner { storage, origin, seal, private, .. } = self.runner;
+    /// Saves a backup. On a full disk, older ones give way to it.
+    async fn save_with_room(&mut self) -> Result<Outcome, BackupError> {
+        self.runner.observer.admit(self.destination).await?;
         self.destination.prepare().await?;
+        // An attempt that is bound to fail would read all the data for nothing.
+        while self.lacks_room().await && self.delete_oldest().await {}
+        self.check_data_plan().await?;
+        let mut attempts = Attempt::ALL.into_iter();
+        let mut attempt = attempts.next();
+        loop {
+            match self.save(attempt.unwrap_or(Attempt::Last)).await {
+                Err(BackupError::NoSpace { .. }) if self.delete_oldest().await => {}
+                Err(BackupError::NoSpace { at }) => {
+                    return Err(BackupError::NoSpace { at: self.name_foreign(at).await });
+                }
+                Err(BackupError::Outdated { why }) if attempt == Some(Attempt::Repeatable) => {
+                    tracing::info!(place = %self.destination, why, "beginning the backup again");
+                    attempt = attempts.next();
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Refuses an upload that would use up the data cap and then fail, judged by the size of the newest one.
+    async fn check_data_plan(&mut self) -> Result<(), BackupError> {
+        let Destination::Bucket(bucket) = self.destination else { return Ok(()) };
+        if bucket.refusal(u64::MAX).is_none() {
+            return Ok(());
+        }
+        let all = self.catalog.list().await.unwrap_or_default();
+        match bucket.refusal(all.first().map_or(0, |newest| newest.listed.size)) {
+            Some(why) => {
+                Err(BackupError::Bucket { operation: format!("writing to {bucket} was not begun"), why })
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the backups that take room and never give way to the description of a full destination.
+    async fn name_foreign(&mut self, at: String) -> String {
+        let mut foreign = self.catalog.list().await.unwrap_or_default();
+        foreign.retain(|backup| !backup.is_own);
+        if foreign.is_empty() {
+            return at;
+        }
+        let size = sampan_util::bounded::ByteSize(foreign.iter().map(|backup| backup.listed.size).sum());
+        format!(
+            "{at}; snapshots from before a restore or of other clusters ({}) take {size}, and only 'kubectl delete snapshotfile' removes them",
+            foreign.len()
+        )
+    }
+
+    /// Whether a backup as large as the newest one would not fit.
+    async fn lacks_room(&mut self) -> bool {
+        let Some(free) = self.destination.free_space().await else { return false };
+        let all = self.catalog.list().await.unwrap_or_default();
+        all.iter().find(|backup| backup.is_own).is_some_and(|newest| free < newest.listed.size)
+    }
+
+    /// Deletes the oldest backup that a newer one replaces, or that one if it is damaged. Returns whether there was one.
+    async fn delete_oldest(&mut self) -> bool {
+        let all = self.catalog.list().await.unwrap_or_default();
+        let Some(Surplus { backup, successor }) = surplus(&all, NonZeroUsize::MIN).first().copied() else {
+            return false;
+        };
+        // A stick may have damaged the one that is about to be the last.
+        let doomed = match crate::status(&self.destination.at(&successor.listed.name), None).await {
+            Ok(_) => backup,
+            Err(error @ BackupError::Unsound { .. }) => {
+                tracing::warn!(
+                    name = successor.listed.name,
+                    error = chain(&error),
+                    "a backup is damaged, and gives way to the next one"
+                );
+                successor
+            }
+            Err(error) => {
+                tracing::warn!(
+                    name = successor.listed.name,
+                    error = chain(&error),
+                    "failed to check a backup, so the older ones stay"
+                );
+                return false;
+            }
+        };
+        self.catalog.delete(&doomed.listed.name).await.is_ok()
+    }
+
+    async fn save(&self, attempt: Attempt) -> Result<Outcome, BackupError> {
+        let Runner { storage, origin, seal, private, .. } = self.runner;
         let read = |source: &KeySource| {
             source().map_err(|error| BackupError::io("reading", &"the cluster's keys", error))
         };
         // Never without a seal.
         let private = private.as_ref().filter(|_| seal.is_some()).map(read).transpose()?;
+        let flaws = Arc::new(Flaws::default());
+        let parts = match &self.runner.parts {
+            Some(source) => Some(Arc::clone(&flaws).follow(source(attempt).await)),
+            None => None,
+        };
+        // The source of the parts may have waited for minutes.
+        let created = self.now();
         let options = SaveOptions {
             origin: origin.clone(),
-            created: begun,
+            created,
             seal: seal.clone(),
             private,
             // The same second and revision: the same backup.
             existing: Existing::Replace,
         };
-        let name = |revision| BackupName::new(&origin.node, begun, revision).to_string();
-        let (failures, failed) = std::sync::mpsc::channel();
-        let parts = self.runner.parts.as_ref().map(|source| {
-            let mut current = String::new();
-            let observe = move |piece: &Piece| match piece {
-                Piece::Begin(description) => {
-                    let name = description.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                    current = sampan_util::hex::encode(&Sha256::digest(name)) + "\n";
-                }
-                Piece::Failure(_) => drop(failures.send(current.clone())),
-                Piece::Data(_) | Piece::End => {}
-            };
-            source().inspect(observe).boxed()
-        });
-        let (location, summary) = save_named(&**storage, parts, self.destination, name, &options).await?;
-        let failed: String = failed.try_iter().collect();
-        if !failed.is_empty() {
-            let mark = self.destination.at(format!("{}{INCOMPLETE}", location.name));
-            let mut file = mark.create(Existing::Replace).await?;
-            file.write(failed.into()).await?;
-            file.commit().await?;
+        let name = |revision| {
+            let name = BackupName::new(&origin.node, created, revision).to_string();
+            flaws.backup.get_or_init(|| self.destination.at(name)).name.clone()
+        };
+        let saved = save_named(&**storage, parts, self.destination, name, &options).await;
+        let found = std::mem::take(&mut *flaws.found.lock());
+        if let Some(backup) = flaws.backup.get()
+            && saved.is_err()
+            && !found.is_empty()
+            && matches!(backup.read_prefix(1).await, Err(BackupError::Missing { .. }))
+        {
+            // A mark without its backup does no harm.
+            drop(mark_of(backup).delete().await);
         }
-        let (revision, keys, bytes) = (summary.revision.0, summary.keys, summary.size);
+        let (location, summary) = saved?;
         let key_derivation = summary.cost.map(tracing::field::display);
-        tracing::info!(%location, revision, keys, bytes, key_derivation, "saved a backup");
-        Ok(())
+        tracing::info!(%location, revision = summary.revision.0, keys = summary.keys, bytes = summary.size, key_derivation, "saved a backup");
+        let flaws = found.into_iter().map(|Flaw { part, why, .. }| format!("{part}: {why}")).collect();
+        Ok(Outcome::Saved { name: location.name, flaws })
     }
 
     async fn prune(&mut self) -> Result<(), BackupError> {
-        let ours = self.own_backups().await?;
-        let entries = self.destination.entries().await?;
-        let surplus = retain(&ours, self.runner.retention);
-        // What each of the newer backups that stay lacks.
-        let mut kept: Vec<BTreeSet<String>> = Vec::new();
-        for old in &ours {
-            let mark = self.destination.at(format!("{}{INCOMPLETE}", old.name));
-            let is_incomplete = entries.iter().any(|entry| entry.name == mark.name);
-            let lacks = if is_incomplete { read_lines(&mark).await? } else { BTreeSet::new() };
-            // While a node cannot be reached, an old backup may be the last one with its data.
-            let is_covered = kept.iter().any(|newer| newer.is_subset(&lacks));
-            if !is_covered || !surplus.iter().any(|other| other.name == old.name) {
-                kept.push(lacks);
-                continue;
-            }
-            self.destination.at(&old.name).delete().await?;
-            if is_incomplete {
-                mark.delete().await?;
-            }
-            tracing::info!(location = %self.destination.at(&old.name), "an old backup was deleted");
+        let all = self.catalog.list().await?;
+        for Surplus { backup, .. } in surplus(&all, self.runner.retention.count) {
+            self.catalog.delete(&backup.listed.name).await?;
         }
         Ok(())
     }
+}
 
-    /// The backups here that belong to this cluster.
-    async fn own_backups(&mut self) -> Result<Vec<Listed>, BackupError> {
-        let listed = list(self.destination).await?;
-        self.clusters.retain(|name, _| listed.iter().any(|backup| backup.name == *name));
-        let mut ours = Vec::new();
-        for backup in listed {
-            let cluster = match self.clusters.get(&backup.name) {
-                Some(known) => known.clone(),
-                None => self.read_cluster_id(&backup.name).await?,
-            };
-            if cluster.as_ref() == Some(&self.runner.origin.cluster) {
-                ours.push(backup);
-            }
-        }
-        Ok(ours)
+/// The parts of one backup that are missing or in doubt.
+#[derive(Default)]
+struct Flaws {
+    /// The backup, once its revision is known.
+    backup: OnceLock<Location>,
+    found: parking_lot::Mutex<Vec<Flaw>>,
+}
+
+struct Flaw {
+    part: String,
+    why: String,
+    is_missing: bool,
+}
+
+impl Flaw {
+    /// What a backup lacks by it: a sound copy of the part, and perhaps any copy. The last one of each must stay.
+    fn lacks(&self) -> Vec<String> {
+        let any = self.is_missing.then(|| self.part.clone());
+        [format!("{}\nsound", self.part)].into_iter().chain(any).collect()
     }
+}
 
-    async fn read_cluster_id(&mut self, name: &str) -> Result<Option<String>, BackupError> {
-        let location = self.destination.at(name);
-        let cluster = match cluster_of(&location).await {
-            Ok(cluster) => cluster,
-            // It was deleted meanwhile.
-            Err(BackupError::Missing { .. }) => return Ok(None),
-            Err(error @ (BackupError::Unsound { .. } | BackupError::Newer { .. })) => {
-                tracing::warn!(%location, error = chain(&error), "ignoring a file that is not a usable backup");
-                None
+impl Flaws {
+    /// Collects them as the parts pass, and writes the backup's mark after the last one.
+    fn follow(self: Arc<Self>, parts: Parts) -> Parts {
+        let flaws = Arc::clone(&self);
+        let mut current = String::new();
+        let collect = move |piece: &Piece| match piece {
+            Piece::Begin(description) => {
+                let name = description.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                current = String::from_utf8_lossy(name).into_owned();
             }
-            // An archived object, or one that these keys may not read. The next listing tries it again.
-            Err(error) => {
-                tracing::warn!(%location, error = chain(&error), "failed to read a backup; it is neither counted nor deleted");
-                return Ok(None);
+            Piece::Failure(why) => {
+                flaws.found.lock().push(Flaw { part: current.clone(), why: why.clone(), is_missing: true })
+            }
+            Piece::Doubt(why) => {
+                flaws.found.lock().push(Flaw { part: current.clone(), why: why.clone(), is_missing: false })
+            }
+            Piece::Data(_) | Piece::End => {}
+        };
+        let mark = async move {
+            let names: Vec<String> = self.found.lock().iter().flat_map(Flaw::lacks).collect();
+            match self.backup.get() {
+                Some(backup) if !names.is_empty() => write_mark(backup, &names).await.err().map(Err),
+                _ => None,
             }
         };
-        self.clusters.insert(name.to_owned(), cluster.clone());
-        Ok(cluster)
+        parts.inspect_ok(collect).chain(futures::stream::once(mark).filter_map(std::future::ready)).boxed()
     }
 }

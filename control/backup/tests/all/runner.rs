@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use sampan_backup::{Destination, Listed, Location, Origin, Piece, Runner, SaveOptions, list, save, status};
+use sampan_backup::{
+    Attempt, BackupError, Destination, Listed, Location, Observer, Origin, Outcome, Parts, Piece, Runner,
+    SaveOptions, list, save, status,
+};
 use sampan_store::Storage;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -14,6 +17,31 @@ use tokio_util::sync::CancellationToken;
 use crate::s3;
 use crate::s3_server::{Server, Trouble};
 use crate::support::*;
+
+/// Each outcome in a word.
+#[derive(Default)]
+struct Outcomes(std::sync::Mutex<Vec<&'static str>>);
+
+#[async_trait::async_trait]
+impl Observer for Outcomes {
+    async fn admit(&self, _: &Destination) -> Result<(), BackupError> {
+        Ok(())
+    }
+
+    async fn record(&self, _: &Destination, _: Timestamp, outcome: Outcome) {
+        self.0.lock().unwrap().push(match outcome {
+            Outcome::Saved { flaws, .. } if flaws.is_empty() => "sound",
+            Outcome::Saved { .. } => "flawed",
+            Outcome::Failed(_) => "failed",
+        });
+    }
+}
+
+/// A claim that ends in this way.
+fn claim(end: Result<Piece, BackupError>) -> futures::future::BoxFuture<'static, Parts> {
+    let parts: Parts = Box::pin(futures::stream::iter([Ok(Piece::Begin("claim".into())), end]));
+    Box::pin(std::future::ready(parts))
+}
 
 /// A runner whose wall clock begins on 21 November 2026 and goes with tokio's, which is paused.
 fn runner(
@@ -26,6 +54,7 @@ fn runner(
     let origin = Instant::now();
     let clock = move || begin + jiff::SignedDuration::try_from(origin.elapsed()).unwrap();
     let runner = Runner {
+        observer: Arc::new(Outcomes::default()),
         parts: None,
         private: None,
         storage,
@@ -70,9 +99,9 @@ async fn the_last_complete_backup_outlasts_the_retention() {
     let destination = directory(dir.path());
     let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), destination.clone(), "0 */6 * * *");
     let (is_offline, offline) = watch::channel(false);
-    runner.parts = Some(Arc::new(move || {
+    runner.parts = Some(Arc::new(move |_| {
         let end = if *offline.borrow() { Piece::Failure("offline".to_owned()) } else { Piece::End };
-        Box::pin(futures::stream::iter([Piece::Begin("claim".into()), end]))
+        claim(Ok(end))
     }));
     let _cancel = start(runner);
     hours(13).await;
@@ -82,6 +111,54 @@ async fn the_last_complete_backup_outlasts_the_retention() {
     is_offline.send_replace(false);
     hours(18).await;
     assert_eq!(names(dir.path()).len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_copy_of_a_claim_stays_even_if_it_is_in_doubt() {
+    let dir = tempfile::tempdir().unwrap();
+    let destination = directory(dir.path());
+    let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), destination.clone(), "0 */6 * * *");
+    let (set_end, end) = watch::channel(Piece::Doubt("it was changed".to_owned()));
+    runner.parts = Some(Arc::new(move |_| claim(Ok(end.borrow().clone()))));
+    let _cancel = start(runner);
+    hours(13).await;
+    set_end.send_replace(Piece::Failure("offline".to_owned()));
+    hours(24).await;
+    assert_eq!(times(&destination).await, ["21 12:00", "22 00:00", "22 06:00", "22 12:00"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_updates_keep_overtaking_is_saved_in_doubt() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), directory(dir.path()), "0 */6 * * *");
+    let outcomes = Arc::new(Outcomes::default());
+    runner.observer = outcomes.clone();
+    runner.parts = Some(Arc::new(|attempt| match attempt {
+        Attempt::Repeatable => claim(Err(BackupError::Outdated { why: "an update".to_owned() })),
+        Attempt::Last => claim(Ok(Piece::Doubt("an update".to_owned()))),
+    }));
+    let _cancel = start(runner);
+    hours(7).await;
+    assert_eq!(*outcomes.0.lock().unwrap(), ["flawed"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_a_full_disk_old_backups_give_way_but_never_the_last_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let destination = directory(dir.path());
+    let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), destination.clone(), "0 */6 * * *");
+    let (set_room, room) = watch::channel(2);
+    let path = dir.path().to_owned();
+    runner.parts = Some(Arc::new(move |_| match names(&path).len() < *room.borrow() {
+        true => claim(Ok(Piece::End)),
+        false => claim(Err(BackupError::NoSpace { at: "the stick".to_owned() })),
+    }));
+    let _cancel = start(runner);
+    hours(19).await;
+    assert_eq!(times(&destination).await, ["21 12:00", "21 18:00"]);
+    set_room.send_replace(1);
+    hours(12).await;
+    assert_eq!(times(&destination).await, ["21 18:00"]);
 }
 
 #[tokio::test(start_paused = true)]

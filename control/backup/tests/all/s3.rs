@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use sampan_backup::{
-    BackupError, Bucket, BucketLookup, BucketSettings, Destination, Existing, Location, PlainHttp,
-    SaveOptions, Secret, list, save, save_stream, status,
+    BackupError, Bucket, BucketLookup, BucketSettings, DataPlan, Destination, Existing, Location, PlainHttp,
+    SaveOptions, Secret, UploadChecksum, list, save, save_stream, status,
 };
 use sampan_store::MemoryStore;
 
@@ -27,15 +27,21 @@ pub(crate) fn settings(endpoint: &str) -> BucketSettings {
         ca: None,
         plain_http: PlainHttp::Allow,
         retry_for: Duration::from_secs(1),
+        checksum: UploadChecksum::Sha256,
+        data_plan: None,
     }
 }
 
 /// Plain HTTP needs no certificates, but a machine without any is refused: so one is given.
 pub(crate) fn bucket(address: SocketAddr, dir: &std::path::Path) -> Destination {
+    bucket_with(settings(&format!("http://{address}")), dir)
+}
+
+fn bucket_with(settings: BucketSettings, dir: &std::path::Path) -> Destination {
     let ca = dir.join("ca.pem");
     let key = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     std::fs::write(&ca, key.cert.pem()).unwrap();
-    let settings = BucketSettings { ca: Some(ca), ..settings(&format!("http://{address}")) };
+    let settings = BucketSettings { ca: Some(ca), ..settings };
     Destination::Bucket(Bucket::new(&settings).unwrap())
 }
 
@@ -277,4 +283,43 @@ async fn with_tls_the_authority_that_was_named_counts_and_no_other() {
     let refusal = status(&wrong, None).await.unwrap_err().to_string();
     assert_eq!(connections.load(Ordering::SeqCst) - before, 1, "{refusal}");
     assert!(refusal.contains("certificate") && !refusal.contains('\n'), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_store_that_refuses_the_checksum_takes_uploads_without_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (server, address) = Server::start().await;
+    server.refuse_checksums();
+    for (checksum, is_saved) in [(UploadChecksum::Sha256, false), (UploadChecksum::None, true)] {
+        let destination =
+            bucket_with(BucketSettings { checksum, ..settings(&format!("http://{address}")) }, dir.path());
+        for (name, store) in [("small", store(1, 10).await), ("large", large().await)] {
+            assert_eq!(save(&store, &at(&destination, name), &options()).await.is_ok(), is_saved, "{name}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_upload_counts_against_the_data_plan_and_ends_at_its_cap() {
+    #[derive(Debug, Default)]
+    struct Plan(AtomicUsize);
+    const CAP: usize = 8 << 20;
+    impl DataPlan for Plan {
+        fn record(&self, bytes: u64) {
+            self.0.fetch_add(bytes.try_into().unwrap(), Ordering::SeqCst);
+        }
+        fn refusal(&self, bytes: u64) -> Option<String> {
+            (self.0.load(Ordering::SeqCst) as u64 + bytes > CAP as u64)
+                .then(|| "the cap is reached".to_owned())
+        }
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (server, address) = Server::start().await;
+    let plan = Arc::new(Plan::default());
+    let settings = BucketSettings { data_plan: Some(plan.clone()), ..settings(&format!("http://{address}")) };
+    let error =
+        save(&large().await, &at(&bucket_with(settings, dir.path()), "large"), &options()).await.unwrap_err();
+    assert!(error.to_string().contains("the cap is reached"), "{error}");
+    assert!((5 << 20..CAP).contains(&plan.0.load(Ordering::SeqCst)), "{plan:?}");
+    assert_eq!((server.unfinished(), server.objects().len()), (0, 0));
 }

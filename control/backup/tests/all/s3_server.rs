@@ -39,6 +39,7 @@ struct Inner {
     counts: HashMap<String, u32>,
     requests: Vec<String>,
     fault: Option<Fault>,
+    refuses_checksums: bool,
 }
 
 #[derive(Clone, Default)]
@@ -87,6 +88,10 @@ impl Server {
         let mut inner = self.0.lock().unwrap();
         inner.counts.clear();
         inner.fault = Some(Box::new(fault));
+    }
+
+    pub(crate) fn refuse_checksums(&self) {
+        self.0.lock().unwrap().refuses_checksums = true;
     }
 
     pub(crate) fn work(&self) {
@@ -227,7 +232,12 @@ async fn object(
         _ => return failure(405, "MethodNotAllowed"),
     };
     // As a bucket demands it that keeps its objects for a time.
-    if matches!(what, "put" | "part") && !headers.contains_key("x-amz-checksum-sha256") {
+    let has_checksum = headers.keys().any(|name| name.as_str().starts_with("x-amz-checksum"));
+    let refuses_checksums = server.0.lock().unwrap().refuses_checksums;
+    if has_checksum && refuses_checksums {
+        return failure(400, "NotImplemented");
+    }
+    if matches!(what, "put" | "part") && !has_checksum && !refuses_checksums {
         return failure(400, "InvalidRequest");
     }
     let half = match server.trouble(what, &key).await {

@@ -173,6 +173,12 @@ impl Readers {
         site(&*self.namespaces.get(&ObjectKey::new("", namespace))?).map(str::to_owned)
     }
 
+    /// The only site whose nodes serve a Service's address; `None` if central nodes do.
+    fn serving_site(&self, service: &Service) -> Option<String> {
+        let site = self.site_of(service.metadata.namespace.as_deref()?)?;
+        (!sampan_api::sites::is_shared(service.metadata.labels.as_ref())).then_some(site)
+    }
+
     /// The nodes whose addresses the objects of a namespace get.
     fn nodes_for(&self, namespace: &str) -> Vec<Arc<Node>> {
         let wanted = self.site_of(namespace);
@@ -204,11 +210,17 @@ impl Readers {
             self.annotate_node(&api, &service, None).await?;
             plan::service(&service, &nodes, &slices)
         } else {
+            // Each site has a network of its own, so only the Services that the same nodes may serve compete for an address.
+            let own = self.serving_site(&service);
+            let competes = |other: &Service| {
+                own.is_none() || self.serving_site(other).is_none_or(|site| Some(&site) == own.as_ref())
+            };
+            let mut services = self.services.list_where(plan::is_balanced);
+            services.retain(|other| competes(other));
             let mut given = self.given.lock().clone();
-            let services = self.services.list();
+            given.retain(|other, _| self.services.get(other).is_none_or(|other| competes(&other)));
             let assigned = range::assign(&service, &services, &given, &self.addresses, &nodes, &slices);
-            given.insert(key.clone(), assigned.addresses.clone());
-            *self.given.lock() = given;
+            self.given.lock().insert(key.clone(), assigned.addresses.clone());
             self.annotate_node(&api, &service, assigned.node.as_deref()).await?;
             plan::status(&service, assigned.addresses.iter().map(ToString::to_string).collect())
         };

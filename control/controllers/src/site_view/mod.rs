@@ -1,11 +1,10 @@
 //! Keeps a `Site` for each site: a summary for people, by which nothing decides.
 //!
-//! Flow: a change of a node, namespace, workload, pod or release → its site's name → [`health`] and [`summary`] (pure) →
+//! Flow: a change of an object → its site's name → the problems of the site's [`objects`] → [`summary`] (pure) →
 //! a write, if the Site differs. Nothing is requested from nodes. Until the cluster has a site, nothing is watched that
 //! other controllers do not watch anyway.
 
-mod claims;
-mod health;
+mod objects;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -16,23 +15,26 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Secret, Service};
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, PostParams};
 use kube::{Resource, ResourceExt as _};
 use sampan_api::sites;
 use sampan_client::shared::Watched;
 use sampan_client::workqueue::{Next, run_workers};
 use sampan_client::{CachedPod, Change, Informer, ObjectKey, Reader, SharedInformers, WorkQueue};
+use sampan_problems::Inspection;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::ControllerError;
-use claims::Storage;
-use health::Workloads;
+use objects::Caches;
 use summary::{Observed, summarize};
 
 /// A site's changes within this time cause one write.
 const DELAY: Duration = Duration::from_secs(1);
+/// The longest wait for a time of day: the clock may be set meanwhile.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const WORKERS: usize = 2;
 
 fn resource(kind: &str, plural: &str) -> ApiResource {
@@ -113,14 +115,15 @@ pub(crate) fn run(
         Triggers { queue: WorkQueue::new(), nodes: informers.reader(), namespaces: informers.reader() };
     triggers.follow_labelled::<Node>(informers);
     triggers.follow_labelled::<Namespace>(informers);
-    let workloads = Workloads {
+    let caches = Caches {
         client: client.clone(),
         deployments: triggers.follow_namespaced::<Deployment>(informers),
         stateful_sets: triggers.follow_namespaced::<StatefulSet>(informers),
         daemon_sets: triggers.follow_namespaced::<DaemonSet>(informers),
         pods: triggers.follow_pods(informers),
-    };
-    let storage = Storage {
+        cron_jobs: triggers.follow_namespaced::<CronJob>(informers),
+        jobs: triggers.follow_namespaced::<Job>(informers),
+        services: triggers.follow_namespaced::<Service>(informers),
         claims: triggers.follow_namespaced::<PersistentVolumeClaim>(informers),
         volumes: triggers.follow_volumes(informers),
     };
@@ -133,14 +136,15 @@ pub(crate) fn run(
             triggers.queue.done(&first);
             triggers.queue.add(first);
         }
-        let (sites, releases) =
-            (watch_sites(&api, &triggers, &stop), watch_releases(client, &triggers, &stop));
+        let sites = watch_sites(&api, &triggers, &stop);
+        let certificates = watch_certificates(client.clone(), &triggers, &stop);
+        let releases = watch_releases(client, &triggers, &stop);
         let Triggers { queue, nodes, namespaces } = triggers;
-        let is_synced = nodes.synced().await && namespaces.synced().await && workloads.synced().await;
-        if !(is_synced && storage.synced().await && sites.synced().await && releases.synced().await) {
+        let is_synced = nodes.synced().await && namespaces.synced().await && caches.synced().await;
+        if !(is_synced && certificates.synced().await && sites.synced().await && releases.synced().await) {
             return;
         }
-        let view = Arc::new(SiteView { api, sites, releases, nodes, namespaces, workloads, storage });
+        let view = Arc::new(SiteView { api, sites, releases, certificates, nodes, namespaces, caches });
         run_workers("site-view", queue, WORKERS, stop, move |site: String| {
             let view = view.clone();
             async move { view.reconcile(&site).await }
@@ -183,14 +187,29 @@ fn watch_releases(
     reader
 }
 
+fn watch_certificates(client: kube::Client, triggers: &Triggers, stop: &CancellationToken) -> Reader<Secret> {
+    let mut informer =
+        Informer::<Secret>::new(Api::all(client), sampan_problems::TLS_SECRETS).trim(|secret| {
+            secret.metadata.managed_fields = None;
+            // The annotation of `kubectl apply` has the key too.
+            secret.metadata.annotations = None;
+            secret.data.iter_mut().for_each(|data| data.retain(|name, _| name == "tls.crt"));
+        });
+    let triggers = triggers.clone();
+    informer.on_change(move |change| triggers.in_namespace(&**change.object()));
+    let reader = informer.reader();
+    sampan_util::spawn(informer.run(stop.clone()));
+    reader
+}
+
 struct SiteView {
     api: Api<DynamicObject>,
     sites: Reader<DynamicObject>,
     releases: Reader<DynamicObject>,
     nodes: Reader<Node>,
     namespaces: Reader<Namespace>,
-    workloads: Workloads,
-    storage: Storage,
+    certificates: Reader<Secret>,
+    caches: Caches,
 }
 
 impl SiteView {
@@ -221,16 +240,26 @@ impl SiteView {
         let own_name = sites::namespace(site);
         let namespace = namespaces.iter().find(|namespace| namespace.name_any() == own_name).map(Arc::as_ref);
         let releases = self.releases.in_namespace(&own_name);
-        let problems = if nodes.iter().any(|node| summary::is_online(node)) {
-            self.workloads.problems(&nodes, &namespaces, &releases).await?
-        } else {
-            Vec::new()
-        };
         let now = Timestamp::now();
+        let mut inspection = Inspection::new(now);
+        Box::pin(self.caches.inspect(&mut inspection, &nodes, &namespaces, &self.certificates)).await?;
+        for release in &releases {
+            let metadata = json!({"namespace": own_name, "name": release.name_any()});
+            let status = release.data.get("status");
+            inspection.add(&json!({"apiVersion": "sampan.dev/v1", "kind": "SiteRelease", "metadata": metadata, "status": status}));
+        }
+        let recheck = inspection
+            .deadline()
+            .map(|time| time.duration_since(now).unsigned_abs().min(CLOCK_CHECK_INTERVAL));
         let before = held.as_ref().and_then(|held| held.data.get("status")).unwrap_or(&Value::Null);
-        let stranded = self.storage.stranded(&nodes, &namespaces);
-        let observed =
-            Observed { nodes: &nodes, namespace, releases: &releases, problems, stranded, before, now };
+        let observed = Observed {
+            nodes: &nodes,
+            namespace,
+            releases: &releases,
+            problems: inspection.finish(),
+            before,
+            now,
+        };
         let summary = summarize(&observed);
         let mut wanted =
             held.as_deref().cloned().unwrap_or_else(|| DynamicObject::new(site, &resource("Site", "sites")));
@@ -241,6 +270,6 @@ impl SiteView {
             Some(_) => drop(self.api.replace(site, &PostParams::default(), &wanted).await?),
             None => drop(self.api.create(&PostParams::default(), &wanted).await?),
         }
-        Ok(summary.valid_for.map_or(Next::Wait, Next::After))
+        Ok(summary.valid_for.into_iter().chain(recheck).min().map_or(Next::Wait, Next::After))
     }
 }

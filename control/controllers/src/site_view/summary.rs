@@ -12,12 +12,11 @@ use jiff::{Timestamp, ToSpan as _};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
-use sampan_api::sites::{HOLD, PIN_PREFIX};
+use sampan_api::sites::{AHEAD_PREFIX, HOLD, PIN_PREFIX};
 use sampan_api::time::format_seconds;
-use sampan_readiness::Readiness;
+use sampan_problems::{Problem, Severity};
 use serde_json::{Map, Value, json};
 
-use super::health::Problem;
 use crate::node_lifecycle::LAST_CONTACT;
 use crate::node_lifecycle::clones::clone_warning;
 use crate::node_lifecycle::plan::{lost_since, readiness};
@@ -25,12 +24,12 @@ use crate::node_lifecycle::plan::{lost_since, readiness};
 const MONTH_BYTES: &str = "sampan.dev/month-bytes";
 const MONTH_BEGINS: &str = "sampan.dev/month-begins";
 const MONTH_CAP: &str = "sampan.dev/month-cap";
-/// What precedes a Release's name in the annotation with the version by which a site is ahead of a restored database.
-const AHEAD_PREFIX: &str = "ahead.sampan.dev/";
 /// The label that every namespace has, which says nothing about its site.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
-/// The longest message, in characters.
-const MAX_MESSAGE: usize = 400;
+/// How many problems a Site lists, how many of them its message names, and with how many characters each.
+const MAX_LISTED: usize = 20;
+const MAX_NAMED: usize = 6;
+const MAX_MESSAGE: usize = 300;
 
 /// What is known about a site.
 pub(super) struct Observed<'a> {
@@ -39,9 +38,8 @@ pub(super) struct Observed<'a> {
     pub(super) namespace: Option<&'a Namespace>,
     /// Its SiteReleases, after [`trim_release`].
     pub(super) releases: &'a [Arc<DynamicObject>],
+    /// Its problems, the worst first.
     pub(super) problems: Vec<Problem>,
-    /// The message about a claim whose volume is on a machine that is gone.
-    pub(super) stranded: Option<String>,
     /// The Site's status so far.
     pub(super) before: &'a Value,
     pub(super) now: Timestamp,
@@ -56,7 +54,7 @@ pub(super) struct Summary {
 }
 
 /// Whether a node reports, ready or not.
-pub(super) fn is_online(node: &Node) -> bool {
+fn is_online(node: &Node) -> bool {
     readiness(node).is_some_and(|status| status != "Unknown")
 }
 
@@ -71,27 +69,17 @@ pub(super) fn summarize(observed: &Observed<'_>) -> Summary {
         _ if online < nodes.len() => "Partial",
         _ => "Online",
     };
-    let (health, cause) = match state {
-        "Empty" => ("Unknown", Some("it has no node".to_owned())),
-        "Offline" => ("Unknown", Some("it is offline".to_owned())),
-        _ => health(&observed.problems),
+    let health = match observed.problems.first().map(|worst| worst.severity) {
+        _ if online == 0 => "Unknown",
+        Some(Severity::Failed) => "Failed",
+        Some(Severity::NotReady) => "NotReady",
+        Some(Severity::Warning) => "Degraded",
+        None => "Ready",
     };
-    let cause: Option<String> = cause.map(|cause| cause.chars().take(MAX_MESSAGE).collect());
+    let message = message(observed);
+    let listed: Vec<_> = observed.problems.iter().take(MAX_LISTED).collect();
     let data_cap =
         nodes.iter().filter(|node| month(node, now).is_some()).filter_map(|node| data_cap(node)).max();
-    let failure = observed.releases.iter().find_map(|release| failure(release));
-    let pressure = nodes.iter().find_map(|node| pressure(node));
-    let message = [
-        clone,
-        ahead(observed),
-        observed.stranded.clone(),
-        cause.clone(),
-        failure,
-        pressure,
-        data_cap.map(|(_, text)| text.to_owned()),
-    ]
-    .into_iter()
-    .flatten();
     let months: Vec<(u64, Timestamp)> = nodes.iter().filter_map(|node| month(node, now)).collect();
     let bytes = months.iter().map(|(bytes, _)| *bytes).reduce(u64::saturating_add);
     let versions: BTreeSet<&str> = nodes.iter().filter_map(|node| sampan_version(node)).collect();
@@ -101,14 +89,15 @@ pub(super) fn summarize(observed: &Observed<'_>) -> Summary {
         ("lastSeen", json!(last_seen(nodes).filter(|_| online == 0).map(format_seconds))),
         ("nodes", json!(format!("{online}/{}", nodes.len()))),
         ("health", json!(health)),
-        ("message", joined(message, "; ")),
+        ("problems", json!(Some(listed).filter(|listed| !listed.is_empty()))),
         ("release", joined(observed.releases.iter().filter_map(running), " ")),
         ("update", joined(updates(observed), ", ")),
         ("version", joined(versions.into_iter().map(str::to_owned), " ")),
         ("monthBytes", json!(bytes.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)))),
         ("month", json!(bytes.map(|bytes| describe_month(bytes, nodes)))),
-        ("dataCap", json!(data_cap.map(|(level, _)| level))),
-        ("conditions", conditions(health, cause.as_deref(), observed)),
+        ("dataCap", json!(data_cap)),
+        ("conditions", conditions(health, message.as_str(), observed)),
+        ("message", message),
     ];
     let present = status.into_iter().filter(|(_, value)| !value.is_null());
     let mut labels = observed.namespace.map(|namespace| namespace.labels().clone()).unwrap_or_default();
@@ -125,12 +114,17 @@ fn joined(parts: impl Iterator<Item = String>, separator: &str) -> Value {
     json!(parts.reduce(|all, part| all + separator + &part))
 }
 
-/// The worst verdict, and its cause.
-fn health(problems: &[Problem]) -> (&'static str, Option<String>) {
-    let failed = problems.iter().find(|problem| matches!(problem.verdict, Readiness::Failed(_)));
-    let Some(worst) = failed.or(problems.first()) else { return ("Ready", None) };
-    let cause = format!("{}: {}", worst.object, worst.verdict.cause().unwrap_or_default());
-    (if failed.is_some() { "Failed" } else { "NotReady" }, Some(cause))
+/// The worst problems, and the cure of the first; null if nothing is wrong.
+fn message(observed: &Observed<'_>) -> Value {
+    let problems = &observed.problems;
+    let empty = observed.nodes.is_empty().then(|| "it has no node".to_owned());
+    let named = problems
+        .iter()
+        .take(MAX_NAMED)
+        .map(|problem| problem.to_string().chars().take(MAX_MESSAGE).collect());
+    let others = (problems.len() > MAX_NAMED).then(|| format!("and {} more", problems.len() - MAX_NAMED));
+    let cure = problems.first().map(|worst| format!("for {}: {}", worst.object, worst.cure));
+    joined(empty.into_iter().chain(named).chain(others).chain(cure), "; ")
 }
 
 /// The health by the conventions that `kubectl wait` and `sampan_readiness` follow.
@@ -144,7 +138,7 @@ fn conditions(health: &str, cause: Option<&str>, observed: &Observed<'_>) -> Val
         json!({"type": kind, "status": status, "reason": health, "message": message, "lastTransitionTime": since})
     };
     match health {
-        "Ready" => json!([condition("Ready", "True")]),
+        "Ready" | "Degraded" => json!([condition("Ready", "True")]),
         "Unknown" => json!([condition("Ready", "Unknown")]),
         "Failed" => json!([condition("Ready", "False"), condition("Stalled", "True")]),
         _ => json!([condition("Ready", "False")]),
@@ -180,22 +174,12 @@ fn describe_month(bytes: u64, nodes: &[Arc<Node>]) -> String {
     format!("{:.1}{}MB", bytes as f64 / 1e6, cap.unwrap_or_default())
 }
 
-/// What a node is short of. It may be ready all the same.
-fn pressure(node: &Node) -> Option<String> {
-    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
-    let condition = conditions.find(|one| one.type_.ends_with("Pressure") && one.status == "True")?;
-    Some(format!("node {} has {}", node.name_any(), condition.type_))
-}
-
-/// How close a node is to its cap, as a word and as a message. The closer one sorts last.
-fn data_cap(node: &Node) -> Option<(&'static str, &'static str)> {
+/// How close a node is to its cap. The closer one sorts last.
+fn data_cap(node: &Node) -> Option<&'static str> {
     let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
     let condition =
         conditions.find(|condition| condition.type_ == "DataCap" && condition.status == "True")?;
-    Some(match condition.reason.as_deref() {
-        Some("DataCapReached") => ("Reached", "a node has reached its data cap"),
-        _ => ("Near", "a node is near its data cap"),
-    })
+    Some(if condition.reason.as_deref() == Some("DataCapReached") { "Reached" } else { "Near" })
 }
 
 fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {
@@ -208,46 +192,27 @@ pub(super) fn trim_release(release: &mut DynamicObject) {
     let field = |pointer: &str| release.data.pointer(pointer).cloned();
     let has_failed = field("/status/lastUpdateFailed") == Some(true.into());
     let failure = field("/status/rejected/0").or(field("/status/failed/0").filter(|_| has_failed));
-    let failure = failure.map(|one| json!({"version": one.get("version"), "message": one.get("message")}));
     release.data = json!({"status": {
-        "running": field("/status/current/version"),
-        "next": field("/status/next/version"),
-        "failure": failure,
+        "current": field("/status/current/version").map(|version| json!({"version": version})),
+        "next": {"version": field("/status/next/version"), "awaitsPeer": field("/status/next/awaitsPeer")},
+        "failure": failure.and_then(|one| one.get("version").cloned()),
         "phase": field("/status/phase"),
-        "conditions": field("/status/conditions").filter(|_| field("/status/current/version").is_none()),
+        "message": field("/status/message"),
+        "unready": field("/status/unready"),
+        "awaitsPeer": field("/status/awaitsPeer"),
+        "conditions": [{"type": "Ready", "lastTransitionTime": field("/status/conditions/0/lastTransitionTime")}],
     }});
 }
 
-pub(super) fn running_version(release: &DynamicObject) -> Option<&str> {
-    text(&release.data, "/status/running")
-}
-
-/// Why an update has failed while the previous version runs on. Without one, that is a matter of health.
-fn failure(release: &DynamicObject) -> Option<String> {
-    running_version(release)?;
-    let version = text(&release.data, "/status/failure/version")?;
-    let why: String = text(&release.data, "/status/failure/message")?.chars().take(MAX_MESSAGE).collect();
-    Some(format!("{}:{version} failed: {why}", release.name_any()))
-}
-
-/// Why the site's nodes are refused after a restore, and the way on. The Release may be newer than the backup too.
-fn ahead(observed: &Observed<'_>) -> Option<String> {
-    let namespace = observed.namespace?;
-    let mut annotations = namespace.annotations().iter();
-    let (release, version) =
-        annotations.find_map(|(name, value)| Some((name.strip_prefix(AHEAD_PREFIX)?, value)))?;
-    Some(format!(
-        "it runs {release}:{version}, which is ahead of the restored database: apply that bundle or a newer one, or let \
-         it go back with 'kubectl annotate namespace {} downgrade.sampan.dev/{release}={version}'",
-        namespace.name_any()
-    ))
+fn running_version(release: &DynamicObject) -> Option<&str> {
+    text(&release.data, "/status/current/version")
 }
 
 /// The updates that are in progress or have failed, and what keeps updates away.
 fn updates<'a>(observed: &Observed<'a>) -> impl Iterator<Item = String> + use<'a> {
     let of_release = |release: &Arc<DynamicObject>| {
         let version =
-            text(&release.data, "/status/next").or(text(&release.data, "/status/failure/version"))?;
+            text(&release.data, "/status/next/version").or(text(&release.data, "/status/failure"))?;
         Some(format!("{}:{version} {}", release.name_any(), text(&release.data, "/status/phase")?))
     };
     let annotations = observed.namespace.into_iter().flat_map(|namespace| namespace.annotations());

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::api::DynamicObject;
+use sampan_problems::{ObjectName, Problem, Severity};
 use sampan_readiness::Readiness;
 use serde_json::{Value, json};
 
-use super::health::Problem;
 use super::summary::{Observed, summarize, trim_release};
 
 fn node(ready: &str, version: &str, annotations: Value) -> Arc<Node> {
@@ -21,15 +21,7 @@ fn node(ready: &str, version: &str, annotations: Value) -> Arc<Node> {
 
 fn observed(nodes: &[Arc<Node>]) -> Observed<'_> {
     let now = "2026-03-14T00:00:00Z".parse().unwrap();
-    Observed {
-        nodes,
-        namespace: None,
-        releases: &[],
-        problems: Vec::new(),
-        stranded: None,
-        before: &Value::Null,
-        now,
-    }
+    Observed { nodes, namespace: None, releases: &[], problems: Vec::new(), before: &Value::Null, now }
 }
 
 #[test]
@@ -50,20 +42,27 @@ fn the_state_follows_the_nodes() {
         let status = summarize(&observed(&nodes)).status;
         assert_eq!(json!(["state", "nodes", "health", "lastSeen"].map(|field| &status[field])), expected);
     }
-    let message = &summarize(&observed(&[cloned("True")])).status["message"];
-    assert_eq!(message, "two machines, at 192.0.2.1 and 192.0.2.2, have the identity of node n");
 }
 
 #[test]
 fn the_worst_problem_is_the_health_and_time_alone_changes_nothing() {
     let nodes = [node("True", "0.5.0", json!({}))];
-    let problem = |object: &str, verdict| Problem { object: object.to_owned(), verdict };
-    let problems = vec![
-        problem("Pod a", Readiness::InProgress("slow".into())),
-        problem("Pod b", Readiness::Failed("crash".into())),
-    ];
+    let problem = |name: &str, severity, message: &str| Problem {
+        object: ObjectName { kind: "Pod".to_owned(), name: name.to_owned(), ..ObjectName::default() },
+        severity,
+        message: message.to_owned(),
+        cure: "mend it".to_owned(),
+        ..Problem::default()
+    };
+    let problems = vec![problem("b", Severity::Failed, "crash"), problem("a", Severity::Warning, "slow")];
+    let degraded = summarize(&Observed { problems: problems[1..].to_vec(), ..observed(&nodes) }).status;
+    assert_eq!(
+        (&degraded["health"], &degraded["conditions"][0]["status"]),
+        (&json!("Degraded"), &json!("True"))
+    );
     let first = summarize(&Observed { problems: problems.clone(), ..observed(&nodes) }).status;
-    assert_eq!((&first["health"], &first["message"]), (&json!("Failed"), &json!("Pod b: crash")));
+    assert_eq!(first["health"], "Failed");
+    assert_eq!(first["message"], "pod b: crash; pod a: slow; for pod b: mend it");
     assert!(matches!(sampan_readiness::readiness(&json!({"status": first}), &[]), Readiness::Failed(_)));
     let now = "2026-03-20T00:00:00Z".parse().unwrap();
     assert_eq!(summarize(&Observed { problems, before: &first, now, ..observed(&nodes) }).status, first);
@@ -132,16 +131,6 @@ fn releases_show_what_runs_what_comes_and_what_has_failed() {
     let summary = summarize(&Observed { releases: &releases, namespace: Some(&namespace), ..observed(&[]) });
     assert_eq!(summary.status["release"], "a:3 c:1");
     assert_eq!(summary.status["update"], "b:7 Applying, c:2 RolledBack, a:3 Pinned, Held");
-    assert_eq!(summary.status["message"], "it has no node; c:2 failed: it crashed");
+    assert_eq!(summary.status["message"], "it has no node");
     assert_eq!(json!(summary.labels), json!({"region": "north"}));
-}
-
-#[test]
-fn the_message_names_a_nodes_pressure() {
-    for (status, expected) in [("True", json!("node n has DiskPressure")), ("False", Value::Null)] {
-        let mut full = Arc::unwrap_or_clone(node("True", "0.5.0", json!({})));
-        let conditions = full.status.as_mut().unwrap().conditions.as_mut().unwrap();
-        conditions.push(serde_json::from_value(json!({"type": "DiskPressure", "status": status})).unwrap());
-        assert_eq!(summarize(&observed(&[Arc::new(full)])).status["message"], expected);
-    }
 }

@@ -188,8 +188,16 @@ impl Unclaimed {
             Listing::Awaited(_) => &[][..],
             Listing::Known(before) => before.as_slice(),
         };
+        let volumes = readers.volumes.list();
         for new in found.iter().filter(|new| !before.iter().any(|known| known.path == new.path)) {
-            report(actor, node, new);
+            // After a restore under another name, its volume names the former node for a moment.
+            let is_moving = volumes.iter().any(|held| {
+                sampan_volumes::volume::provisioned_on(held)
+                    .is_some_and(|former| new.is_named_by(former, held))
+            });
+            if !is_moving {
+                report(actor, node, new);
+            }
         }
         *listing = Listing::Known(found);
         true
@@ -275,6 +283,7 @@ mod tests {
                 path: path.to_owned(),
                 modified,
                 is_empty,
+                bytes: None,
                 role: sampan_volumes::directory::Role::Volume,
             }])
         };

@@ -70,9 +70,7 @@ async fn a_site_follows_its_workloads_and_is_not_written_while_nothing_changes()
     let deployments = api(&cluster, "apps", "Deployment", Some("site-a"));
     deployments.create(&PostParams::default(), &serde_json::from_value(deployment).unwrap()).await.unwrap();
     let names_the_pod = |site: &DynamicObject| {
-        site.data["status"]["message"]
-            .as_str()
-            .is_some_and(|text| text.starts_with("Deployment till: pod till-"))
+        site.data["status"]["message"].as_str().is_some_and(|text| text.starts_with("pod site-a/till-"))
     };
     until("the cause", async || sites(&cluster).get("a").await.ok().filter(names_the_pod)).await;
     deployments.delete("till", &DeleteParams::default()).await.unwrap();
@@ -87,7 +85,8 @@ async fn a_pod_of_the_fleet_counts_at_its_node_and_a_site_goes_with_its_last_nam
         "containers": [{"name": "c", "image": "broken"}]});
     let _: k8s_openapi::api::core::v1::Pod =
         cluster.create(json!({"metadata": {"name": "probe"}, "spec": spec})).await;
-    site_with(&cluster, "a", "message", "Pod default/probe: it is not ready").await;
+    let site = site_with(&cluster, "a", "health", "NotReady").await;
+    assert_eq!(site.data["status"]["problems"][0]["object"]["name"], "probe");
     nodes.delete("n", &DeleteParams::default()).await.unwrap();
     let namespaces = Api::<Namespace>::all(cluster.client.clone());
     if namespaces.get_opt("site-a").await.unwrap().is_some() {

@@ -111,13 +111,14 @@ async fn etcdctl_watches_and_keeps_leases() {
     watch.kill().unwrap();
     watch.wait().unwrap();
 
-    let (_, granted) = ctl.run(&["lease", "grant", "2"]);
+    // The lease is to end by its revocation, however long the commands take.
+    let (_, granted) = ctl.run(&["lease", "grant", "600"]);
     let id = granted.split_whitespace().nth(1).unwrap().to_owned();
     assert!(ctl.run(&["put", "--lease", &id, "/registry/leased", "v"]).0);
     let (_, kept) = ctl.run(&["lease", "keep-alive", "--once", &id]);
-    assert_eq!(kept, format!("lease {id} keepalived with TTL(2)\n"));
+    assert_eq!(kept, format!("lease {id} keepalived with TTL(600)\n"));
     let (_, shown) = ctl.run(&["lease", "timetolive", "--keys", &id]);
-    assert!(shown.contains("granted with TTL(2s)") && shown.contains("[/registry/leased]"), "{shown}");
+    assert!(shown.contains("granted with TTL(600s)") && shown.contains("[/registry/leased]"), "{shown}");
     let (_, listed) = ctl.run(&["lease", "list"]);
     assert_eq!(listed, format!("found 1 leases\n{id}\n"));
     assert!(ctl.run(&["lease", "revoke", &id]).0);

@@ -7,7 +7,7 @@ mod coverage;
 pub mod local;
 mod qos;
 pub mod validation;
-pub(crate) mod warnings;
+pub mod warnings;
 
 use jiff::Timestamp;
 use sampan_api::defaults::fill::Object;

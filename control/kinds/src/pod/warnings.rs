@@ -14,6 +14,12 @@ use crate::validation::volumes::source_names;
 
 const NO_EFFECT: &str = "has no effect for WebAssembly containers";
 const NO_OWNERS: &str = "has no effect for WebAssembly containers' files, which have no owners";
+const FEW_MEDIA: &str = "WebAssembly containers can use only Memory and the default";
+
+/// Whether a warning of this list holds for WebAssembly containers alone.
+pub fn is_for_webassembly(warning: &str) -> bool {
+    [NO_EFFECT, NO_OWNERS, FEW_MEDIA].iter().any(|cause| warning.ends_with(cause))
+}
 
 /// When a field counts as used.
 #[derive(Clone, Copy)]
@@ -118,11 +124,7 @@ const RESTART_RULE: &[Row] = &[Row(
 
 /// Fields of a volume whose source is mounted.
 const VOLUME: &[Row] = &[
-    Row(
-        &["emptyDir", "medium"],
-        UsageCondition::OtherThan("Memory"),
-        "WebAssembly containers can use only Memory and the default",
-    ),
+    Row(&["emptyDir", "medium"], UsageCondition::OtherThan("Memory"), FEW_MEDIA),
     Row(&["ephemeral", "volumeClaimTemplate", "spec", "dataSource"], UsageCondition::Present, NO_DATA_SOURCE),
     Row(
         &["ephemeral", "volumeClaimTemplate", "spec", "dataSourceRef"],

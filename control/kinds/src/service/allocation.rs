@@ -171,6 +171,7 @@ pub(super) fn claims(object: &Value) -> Vec<Claim> {
         out.push(Claim {
             key: address_key(parsed),
             holder: holder(record),
+            is_per_site: false,
             refusal: FieldError::invalid(&path.child("clusterIPs"), member(spec, "clusterIPs").clone(), text),
         });
     }
@@ -183,6 +184,7 @@ pub(super) fn claims(object: &Value) -> Vec<Claim> {
         out.push(Claim {
             key: port_key(port),
             holder: holder(json!({})),
+            is_per_site: true,
             refusal: FieldError::invalid(&path, port, "provided port is already allocated"),
         });
     }

@@ -1,4 +1,4 @@
-//! Reservations of values that only one object in the cluster may have at a time: cluster IPs and node ports.
+//! Reservations of values that only one object may have at a time: a cluster IP in the cluster, a node port at a site.
 //!
 //! A strategy lists an object's reservations and allocates the values that the client left unset; the registry writes
 //! and deletes the reservations together with their object.
@@ -27,6 +27,8 @@ pub struct Claim {
     pub key: String,
     /// The value at that key: the object that holds the reservation.
     pub holder: Value,
+    /// Whether objects of different sites may hold it together.
+    pub is_per_site: bool,
     /// The error for a client that requests the value while another object holds it.
     pub refusal: FieldError,
 }

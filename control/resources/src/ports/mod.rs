@@ -1,8 +1,10 @@
 //! Ports of 127.0.0.1 that stand for the addresses of pods and services, on a system without other loopback addresses.
 //!
 //! There, an address such as 127.42.0.7:8080 exists only inside this process. Whatever binds or dials such an address,
-//! or reads one from a socket, translates it here. On the Linux side nothing is translated.
+//! or reads one from a socket, translates it here. On the Linux side only the [`privileged`] ports of pods are translated,
+//! and only without root.
 
+mod privileged;
 mod table;
 
 use std::io;
@@ -10,9 +12,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::sync::{Arc, LazyLock, Weak};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::net::{TcpSocket, TcpStream};
 
+use privileged::Substitutes;
 use table::Table;
 
 /// A transport protocol.
@@ -38,6 +41,27 @@ pub fn has_only_localhost() -> bool {
 #[must_use]
 pub fn is_translated(ip: IpAddr) -> bool {
     has_only_localhost() && matches!(ip, IpAddr::V4(ip) if ip.is_loopback() && ip != Ipv4Addr::LOCALHOST)
+}
+
+static SUBSTITUTES: RwLock<Substitutes> = RwLock::new(Substitutes::new());
+
+/// Lets the pods in the loopback /16 of an address use privileged ports, if this process may not open them.
+pub fn substitute_privileged_ports(pods: Ipv4Addr) {
+    let is_denied = |port: &u16| {
+        UdpSocket::bind((pods, *port)).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    };
+    // A setting of the kernel names the first port that all users may open.
+    let ports: Vec<u16> = (1..privileged::MAX_END).collect();
+    let denied = u16::try_from(ports.partition_point(is_denied)).unwrap_or(privileged::MAX_END);
+    SUBSTITUTES.write().add_range(pods, denied + 1);
+}
+
+fn with_substitute(public: SocketAddr) -> SocketAddr {
+    if privileged::concerns(public.port()) { SUBSTITUTES.read().socket_address(public) } else { public }
+}
+
+fn without_substitute(end: SocketAddr) -> SocketAddr {
+    if privileged::concerns(end.port()) { SUBSTITUTES.read().public_address(end) } else { end }
 }
 
 /// Ports belong to the process, so all its nodes share these tables.
@@ -74,7 +98,7 @@ fn datagram_port(address: SocketAddr, owner: Weak<()>) -> io::Result<u16> {
 /// When the machine has no free port.
 pub fn bind_address(transport: Transport, address: SocketAddr, owner: &Owner) -> io::Result<SocketAddr> {
     if !is_translated(address.ip()) {
-        return Ok(address);
+        return Ok(with_substitute(address));
     }
     Ok(localhost(match transport {
         _ if address.port() == 0 => 0,
@@ -105,7 +129,10 @@ pub fn record(
     if has_only_localhost() && (bound.ip() == Ipv4Addr::LOCALHOST || bound.ip() == Ipv4Addr::UNSPECIFIED) {
         table(transport).remove(bound.port());
     }
-    bound
+    if privileged::concerns(bound.port()) {
+        SUBSTITUTES.write().record(address, bound);
+    }
+    without_substitute(bound)
 }
 
 /// Opens a socket that has `address`; `open` binds it.
@@ -133,7 +160,7 @@ fn local_address(socket: &impl AsFd) -> io::Result<SocketAddr> {
 /// `ConnectionRefused` if nothing listens there for connections.
 pub fn destination(transport: Transport, address: SocketAddr) -> io::Result<SocketAddr> {
     if !is_translated(address.ip()) || address.port() == 0 {
-        return Ok(address);
+        return Ok(with_substitute(address));
     }
     Ok(localhost(match transport {
         Transport::Tcp => table(transport).open_port(address).ok_or(rustix::io::Errno::CONNREFUSED)?,
@@ -145,14 +172,19 @@ pub fn destination(transport: Transport, address: SocketAddr) -> io::Result<Sock
 #[must_use]
 pub fn cluster_address(transport: Transport, end: SocketAddr) -> SocketAddr {
     let is_local = has_only_localhost() && end.ip() == Ipv4Addr::LOCALHOST;
-    is_local.then(|| table(transport).address(end.port())).flatten().unwrap_or(end)
+    is_local
+        .then(|| table(transport).address(end.port()))
+        .flatten()
+        .unwrap_or_else(|| without_substitute(end))
 }
 
 /// The same for any socket: only ports that are open count, because other programs may have the others.
 #[must_use]
 pub fn open_address(transport: Transport, end: SocketAddr) -> SocketAddr {
     let address = cluster_address(transport, end);
-    if address != end && table(transport).is_open(end.port()) { address } else { end }
+    // A substitute is at the pod's own address, where no other program listens.
+    let is_open = || address.ip() == end.ip() || table(transport).is_open(end.port());
+    if address != end && is_open() { address } else { end }
 }
 
 /// The address of a server socket's client. Only a socket with a translated address has pods among its clients.

@@ -132,7 +132,23 @@ impl Wal {
     ) -> Result<(Self, Recovered), WalError> {
         let segments = Segments::open(dir, segment_bytes, disk)
             .map_err(|source| WalError::Io { path: dir.to_owned(), source })?;
-        recover::recover(segments, applied, installed)
+        recover::recover(segments, Some(applied), installed)
+    }
+
+    /// Opens a log whose owner has no tables. It writes what it needs of older entries again, and then purges them.
+    pub(crate) fn open_without_tables(
+        dir: &Path,
+        segment_bytes: usize,
+        disk: &Disk,
+    ) -> Result<(Self, Recovered), WalError> {
+        let segments = Segments::open(dir, segment_bytes, disk)
+            .map_err(|source| WalError::Io { path: dir.to_owned(), source })?;
+        recover::recover(segments, None, LogId::default())
+    }
+
+    /// Whether a segment could be opened only for reading.
+    pub(crate) fn met_read_only(&self) -> bool {
+        self.segments.disk().met_read_only()
     }
 
     /// The most bytes that the payloads of one [`Wal::append`] may have, counting

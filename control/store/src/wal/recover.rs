@@ -13,22 +13,25 @@ use super::scan::{Evidence, Item, Scan, scan};
 use super::segment::Segments;
 use super::{Damage, Full, Recovered, Wal, WalError};
 
+/// Without tables there is no `applied`, and the last purged entry takes its place.
 pub(super) fn recover(
     segments: Segments,
-    applied: LogId,
+    applied: Option<LogId>,
     installed: LogId,
 ) -> Result<(Wal, Recovered), WalError> {
     let dir = segments.dir().to_owned();
     let numbers = segments.numbers().map_err(|source| WalError::Io { path: dir.clone(), source })?;
     let recorded = Recorded::read(&dir);
     let end = recorded.end();
+    let scans = scan_all(&segments, &numbers, recorded)?;
+    let applied = applied.unwrap_or_else(|| last_purged(&scans));
     let mut replay = Replay::new(applied);
     let mut full = VecDeque::new();
     // The last segment, if it has a head: its number, its length in use, and its chain.
     let mut last_used = None;
     let mut last_gap = None;
     let mut place: Option<(PathBuf, String)> = None;
-    for (number, scan) in scan_all(&segments, &numbers, recorded)? {
+    for (number, scan) in scans {
         let path = segments.path(number);
         if let Some(offset) = scan.corrected {
             place.get_or_insert((path.clone(), format!("a bit is wrong in the record at byte {offset}")));
@@ -84,6 +87,16 @@ pub(super) fn recover(
     let end_file = EndFile::default();
     let wal = Wal { segments, current, full, next_number, chain, state, unsure: true, jump, end_file };
     Ok((wal, Recovered { entries, damage }))
+}
+
+fn last_purged(scans: &[(u64, Scan)]) -> LogId {
+    let items = scans.iter().flat_map(|(_, scan)| &scan.items);
+    let purged = items.filter_map(|item| match item {
+        Item::Record(Record::Head { state, .. }) => Some(state.purged),
+        Item::Record(Record::Purge(id)) => Some(*id),
+        Item::Record(_) | Item::Gap(_) => None,
+    });
+    purged.max().unwrap_or_default()
 }
 
 /// Scans the segments from the last to the first, and returns them in their order.

@@ -63,6 +63,10 @@ impl Segments {
         self.size
     }
 
+    pub(super) fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }

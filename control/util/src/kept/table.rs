@@ -193,9 +193,11 @@ pub const CHECKED: &[Row] = &[
         loss: None,
     },
     Row {
-        patterns: &["kubelet/runs/*"],
-        check: "a checksum",
-        repair: Some("it is dropped, and no longer keeps its runs from being repeated after a restore"),
+        patterns: &["kubelet/journal/*.wal", "kubelet/journal/end", "kubelet/journal"],
+        check: "a checksum for each record",
+        repair: Some(
+            "a damaged record is dropped, or all if the journal cannot be opened: its container starts again, its short log is gone, or its run may be repeated after a restore",
+        ),
         loss: None,
     },
     Row {
@@ -245,8 +247,10 @@ pub const UNCHECKED: &[&str] = &[
     "runtime/upgrade/*.lock",
     "runtime/upgrade/reserve",
     "runtime/files/**",
+    "runtime/containerd/**",
     "runtime/input/*",
     "kubelet/disk-probe",
+    "kubelet/journal/*.spare",
     "kubelet/pods/**",
     "kubelet/linux/*/hosts",
     "kubelet/logs/**",
@@ -312,7 +316,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_this_table() {
-        const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/damage.md");
+        const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/files.md");
         const HEAD: &str = "| file | check | repair | if that is not possible |\n|---|---|---|---|\n";
         let mut table = String::new();
         for row in CHECKED {
@@ -328,10 +332,7 @@ mod tests {
         if std::env::var_os("SAMPAN_UPDATE_DOCS").is_some() {
             std::fs::write(PAGE, &current).unwrap();
         } else {
-            assert!(
-                page == current,
-                "docs/damage.md is out of date: run this test with SAMPAN_UPDATE_DOCS=1"
-            );
+            assert!(page == current, "docs/files.md is out of date: run this test with SAMPAN_UPDATE_DOCS=1");
         }
     }
 }

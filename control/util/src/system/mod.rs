@@ -11,7 +11,7 @@ mod portable;
 
 use std::sync::LazyLock;
 
-pub use portable::{major_faults, peak_resident_bytes};
+pub use portable::{bytes_read_from_disks, major_faults, peak_resident_bytes};
 
 use crate::process::Usage;
 

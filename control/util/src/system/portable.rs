@@ -27,6 +27,12 @@ pub fn major_faults() -> u64 {
     u64::try_from(resource_usage().ru_majflt).unwrap_or(0)
 }
 
+/// How many bytes this process has made the kernel read from disks, read-ahead included. macOS reports less.
+#[must_use]
+pub fn bytes_read_from_disks() -> u64 {
+    u64::try_from(resource_usage().ru_inblock).unwrap_or(0).saturating_mul(512)
+}
+
 #[allow(unsafe_code, reason = "rustix has no `getrusage`")]
 fn resource_usage() -> libc::rusage {
     // SAFETY: the structure has only integers, for which zero is valid. The call writes only to it, and cannot fail with

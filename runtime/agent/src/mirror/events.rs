@@ -1,5 +1,6 @@
 //! The node's latest events: local clients see them, and those from a time without a server are sent later.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +29,26 @@ pub(crate) enum EventState {
 
 fn key(namespace: &str, name: &str) -> Bytes {
     format!("/registry/core/events/{namespace}/{name}").into()
+}
+
+/// The position of the event that gives way to a new one, so that an outage's trouble reaches the servers: the oldest that is
+/// sent, or else routine, or else a warning whose reason comes again, or else any warning.
+fn least_needed(events: &VecDeque<EventRow>) -> Option<usize> {
+    if let Some(sent) = events.iter().position(|row| row.is_sent) {
+        return Some(sent);
+    }
+    let mut warnings = Vec::new();
+    for (position, row) in events.iter().enumerate().filter(|(_, row)| !row.is_action) {
+        let event = parse(&row.event);
+        if event.get("type").and_then(Value::as_str) != Some("Warning") {
+            return Some(position);
+        }
+        warnings.push((position, event.get("reason").cloned()));
+    }
+    let is_repeated = |(position, reason): &&(usize, _)| {
+        warnings.iter().any(|(later, same)| later > position && same == reason)
+    };
+    warnings.iter().find(is_repeated).or(warnings.first()).map(|(position, _)| *position)
 }
 
 impl Mirror {
@@ -61,10 +82,8 @@ impl Mirror {
         store.inspect(|store| store.put(key.clone(), row.event.text(), None));
         own.events.retain(|held| held.key != key);
         own.events.push_back(row);
-        // Sent events are evicted first, so that new events do not evict the unsent ones of an outage.
-        let oldest_sent = own.events.iter().position(|held| held.is_sent);
         if own.events.iter().filter(|held| !is_owed(held)).count() > MAX_EVENTS
-            && let Some(oldest) = oldest_sent.or_else(|| own.events.iter().position(|held| !is_owed(held)))
+            && let Some(oldest) = least_needed(&own.events)
             && let Some((oldest, store)) = own.events.remove(oldest).zip(store)
         {
             store.remove(&oldest.key);
@@ -92,5 +111,31 @@ impl Mirror {
         drop(own);
         // Many are sent in a row, and one write does for all.
         self.save_own_soon(Duration::from_secs(5));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warnings_of_an_outage_are_evicted_last() {
+        let row = |text: &str| {
+            let (state, reason) = text.split_once(' ').unwrap();
+            let event = pack(&serde_json::json!({"type": state, "reason": reason}));
+            EventRow { key: Bytes::new(), event, is_sent: state == "Sent", is_action: state == "Action" }
+        };
+        for (events, expected) in [
+            (&["Normal a", "Sent b"][..], 1),
+            (&["Warning a", "Action b", "Normal c", "Normal d"], 2),
+            (&["Warning a", "Warning b", "Warning b"], 1),
+            (&["Action a", "Warning b", "Warning c"], 1),
+        ] {
+            assert_eq!(
+                least_needed(&events.iter().copied().map(row).collect()),
+                Some(expected),
+                "{events:?}"
+            );
+        }
     }
 }

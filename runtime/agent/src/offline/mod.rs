@@ -422,8 +422,10 @@ impl NodeApi {
                 let page = sampan_util::bounded::collect(body, size_limit()).await?;
                 if ask.core() == "pods" && !mirror.is_being_listed(ask.resource) {
                     mirror.pods_listed().send_replace(position);
+                    // Hidden pods may be ones that have run here, and the kubelet would remove their records and logs.
+                    let is_whole = mirror.withheld().is_empty();
                     self.shared.api_link.send_if_modified(|link| {
-                        link.has_listed_pods = true;
+                        link.has_listed_pods |= is_whole;
                         false
                     });
                 }

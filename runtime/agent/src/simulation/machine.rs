@@ -91,6 +91,7 @@ impl World {
 pub(super) struct Machine {
     pub(super) mirror: Arc<Mirror>,
     pub(super) stand_in: StandIn,
+    pub(super) link: tokio::sync::watch::Receiver<sampan_client::ApiLink>,
     tasks: JoinSet<()>,
 }
 
@@ -102,6 +103,7 @@ impl Machine {
         let link = (uplink.state.subscribe(), Arc::default());
         let api = NodeApi::over(Box::new(uplink.clone()), link, Arc::clone(&mirror), Duration::from_secs(3));
         let stand_in = StandIn::new(api.clone(), Arc::clone(&mirror));
+        let link = api.link();
         let mut tasks = JoinSet::new();
         tasks.spawn(uplink.run());
         tasks.spawn(Arc::clone(&mirror).run(CancellationToken::new()));
@@ -112,7 +114,7 @@ impl Machine {
         let pods = Informer::<Pod>::new(Api::all(api.client()), &format!("spec.nodeName={name}"));
         tasks.spawn(kubelet(name.into(), api.client(), pods.reader(), Arc::clone(world)));
         tasks.spawn(pods.run(CancellationToken::new()));
-        Self { mirror, stand_in, tasks }
+        Self { mirror, stand_in, link, tasks }
     }
 
     /// Passes on the panic of a task.

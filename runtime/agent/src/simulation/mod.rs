@@ -396,6 +396,30 @@ async fn a_site_gets_new_pods_before_it_has_sent_the_events_of_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_list_that_may_hide_pods_does_not_let_the_kubelet_remove_their_records() {
+    clock::start();
+    let mut site = Site::start(1).await;
+    sleep(Duration::from_secs(5)).await;
+    site.apply(workload("page", "v1")).await;
+    sleep(Duration::from_secs(30)).await;
+    site.set_link(false);
+    site.boot("gateway-1");
+    sleep(Duration::from_secs(30)).await;
+    let evicted = site.world.lock().containers.keys().next().unwrap().clone();
+    site.world.lock().evictions.insert(evicted);
+    sleep(Duration::from_secs(60)).await;
+    let machine = &site.machines["gateway-1"];
+    assert_eq!(machine.mirror.withheld().len(), 1);
+
+    site.set_link(true);
+    for _ in 0..3000 {
+        sleep(Duration::from_millis(10)).await;
+        assert!(!machine.link.borrow().has_listed_pods || machine.mirror.withheld().is_empty());
+    }
+    assert!(machine.link.borrow().has_listed_pods);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_finds_the_named_target_port_of_a_service_in_its_workloads() {
     use sampan_readiness::service::{PortCheck, examine};
 

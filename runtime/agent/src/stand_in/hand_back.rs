@@ -193,6 +193,10 @@ impl Courier<'_> {
         }
         if mirror.withheld().is_empty() {
             self.sent.clear();
+            if !self.stand_in.0.api.link().borrow().has_listed_pods {
+                // The kubelet waits for a list without hidden pods before it removes what it does not know.
+                mirror.expire_pods();
+            }
         }
         Ok(())
     }

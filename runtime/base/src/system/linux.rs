@@ -35,3 +35,7 @@ pub(super) fn mounts_below(directory: &Path) -> Vec<PathBuf> {
 pub(super) fn unmount(path: &Path) -> io::Result<()> {
     Ok(rustix::mount::unmount(path, rustix::mount::UnmountFlags::DETACH)?)
 }
+
+pub(super) fn sync_file_system(directory: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(std::fs::File::open(directory)?)?)
+}

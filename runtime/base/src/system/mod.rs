@@ -23,4 +23,6 @@ sampan_util::by_system! {
     pub fn mounts_below(directory: &Path) -> Vec<PathBuf>;
     /// Unmounts a file system, even if it is in use.
     pub fn unmount(path: &Path) -> io::Result<()>;
+    /// Writes all changes of a directory's file system to its disk.
+    pub fn sync_file_system(directory: &Path) -> io::Result<()>;
 }

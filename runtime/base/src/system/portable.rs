@@ -32,3 +32,8 @@ pub(super) fn mounts_below(_directory: &Path) -> Vec<PathBuf> {
 pub(super) fn unmount(_path: &Path) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
+
+pub(super) fn sync_file_system(_directory: &Path) -> io::Result<()> {
+    rustix::fs::sync();
+    Ok(())
+}

@@ -5,13 +5,14 @@ use std::io::{BufReader, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
-use sampan_bundle::{Access, Contents, MediaTypes, PublicKey};
+use sampan_bundle::{Access, Contents, MediaTypes};
 
 use super::{bundle_apply, image};
 use crate::bundle;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::features::DEVELOPMENT;
 use sampan_config::args::{BundleArgs, BundleCommand, PushArgs};
+use sampan_roles::server::factory_bundle::public_keys as keys;
 
 pub(super) fn run(args: BundleArgs) -> Result<ExitCode, CommandError> {
     let text = match args.command {
@@ -96,12 +97,6 @@ fn push(args: &PushArgs) -> Result<(), CommandError> {
         }
     }
     Ok(())
-}
-
-/// The public keys in a file.
-fn keys(file: &Path) -> Result<Vec<PublicKey>, CommandError> {
-    let unusable = || format!("failed to load the public key {} that verifies bundles", file.display());
-    PublicKey::parse_all(&sampan_util::text::read(file).with_context(unusable)?).with_context(unusable)
 }
 
 fn verify(file: &Path, key: &Path) -> Result<Contents, CommandError> {

@@ -3,26 +3,18 @@
 
 use std::path::{Path, PathBuf};
 
-use sampan_bundle::{Bundle, Contents, PublicKey, Store};
+use sampan_bundle::{Bundle, Contents, PublicKey};
 use sampan_images::Library;
 use sampan_pki::MachineRole;
-use sampan_releases::{Inbox, Permission};
+use sampan_releases::Permission;
 use sampan_wasm::HAS_COMPILERS;
 use sampan_wasm::artifact::{ArtifactError, Target, has_own_code};
 
+use crate::operations::bundle::{KnownTags, OfferError, Received, discard, import, rejected};
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::{print, print_notice};
 use sampan_config::args::ApplyOptions;
 use sampan_dev::selected_dir;
-
-/// What becomes of a tag that the machine already has.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum KnownTags {
-    /// Running pods may use it: the release moves it after its switch.
-    Keep,
-    /// The bundle has no way back, or the agent's server may be a version that knows no releases.
-    Move,
-}
 
 /// Applies the bundle in `file`. `describe` gives the first lines of the output.
 pub(super) fn run(
@@ -36,25 +28,25 @@ pub(super) fn run(
     let input = crate::owner::become_owner_with(&data_dir, file)?;
     let joined = sampan_join::joined(&data_dir.join("tls"))
         .with_context(|| "this machine's keys cannot be used".to_owned())?;
-    let rejected = || format!("bundle {} was rejected", file.display());
-    let store = sampan_releases::store(&data_dir);
-    let before = store.list().with_context(|| "the stored bundles cannot be read".to_owned())?;
-    let bundle = store.add(input.path(), keys).with_context(rejected)?;
+    let received = Received::verify(&data_dir, input.path(), keys).with_context(|| rejected(file))?;
     drop(input);
     sampan_dev::clusters::target::announce(&data_dir);
+    let bundle = &received.bundle;
     let (contents, name) = (&bundle.contents, &bundle.contents.name);
     if joined.is_some_and(|joined| !joined.roles.contains(&MachineRole::Server)) {
         import(
-            &bundle,
+            bundle,
             &data_dir,
             if contents.version.is_some() { KnownTags::Keep } else { KnownTags::Move },
         )?;
-        let has_kept_tags = report_kept_tags(&bundle, &data_dir)?;
-        adopt_code(&bundle, &data_dir)?;
+        let has_kept_tags = report_kept_tags(bundle, &data_dir)?;
+        adopt_code(bundle, &data_dir)?;
         if !HAS_COMPILERS {
-            report_missing_code(&bundle, &data_dir)?;
+            report_missing_code(bundle, &data_dir)?;
         }
-        discard(&store, &|other| other.contents.name == *name && other.digest != bundle.digest);
+        discard(&sampan_releases::store(&data_dir), &|other| {
+            other.contents.name == *name && other.digest != bundle.digest
+        });
         print(&describe(contents));
         if !has_kept_tags {
             print("The images are imported. ");
@@ -72,52 +64,24 @@ pub(super) fn run(
         (false, true) => Permission::AnyVersion,
         (false, false) => Permission::Newer,
     };
-    let inbox = Inbox::new(&data_dir);
-    if let Err(why) = inbox.check(&bundle, permission) {
-        discard(&store, &|other| other.digest == bundle.digest && !before.contains(other));
-        let flag = if inbox.check(&bundle, Permission::AnyVersion).is_ok() {
-            "--allow-downgrade"
-        } else {
-            "--force"
-        };
-        return Err(CommandError::new(format!("{}: {why}; {flag} applies it nevertheless", rejected())));
-    }
-    if inbox.is_direct(&bundle) {
-        import(&bundle, &data_dir, KnownTags::Move)?;
-    } else if !inbox.is_update(&bundle) {
-        // During an update, agents' pods that always pull would get these images before the switch.
-        import(&bundle, &data_dir, KnownTags::Keep)?;
-    }
-    inbox
-        .offer(&bundle, permission)
-        .with_context(|| format!("nothing can be written to {}", data_dir.display()))?;
+    let inbox = received.offer(&data_dir, permission).map_err(|error| match error {
+        OfferError::Refused { why, needs } => {
+            let flag = if needs == Permission::AnyVersion { "--allow-downgrade" } else { "--force" };
+            CommandError::new(format!("{}: {why}; {flag} applies it nevertheless", rejected(file)))
+        }
+        OfferError::Failed(error) => error,
+    })?;
     print(&describe(contents));
     print("The images are imported, and the server applies the manifests.\n");
     if options.wait {
-        let waited = inbox.wait(&bundle, &mut |state| print(&format!("{state}\n")));
-        for remark in inbox.remarks(&bundle) {
+        let waited = inbox.wait(bundle, &mut |state| print(&format!("{state}\n")));
+        for remark in inbox.remarks(bundle) {
             print(&format!("{remark}\n"));
         }
         waited.map_err(|why| CommandError::new(format!("the release {name} {why}")))?;
         print(&format!("The release {name} is ready.\n"));
     } else {
         print(&format!("'kubectl get release {name}' shows the progress.\n"));
-    }
-    Ok(())
-}
-
-/// Imports the WebAssembly images under the names that the manifests have.
-fn import(bundle: &Bundle, data_dir: &Path, known: KnownTags) -> Result<(), CommandError> {
-    let library = Library::open(&data_dir.join("images"))
-        .with_context(|| format!("nothing can be written to {}", data_dir.display()))?;
-    for name in &bundle.contents.images {
-        let failed = || format!("image {name}");
-        if known == KnownTags::Move || library.find(name).with_context(failed)?.is_none() {
-            let held = library
-                .copy_image_from(&bundle.library().with_context(failed)?, name)
-                .with_context(failed)?;
-            held.ok_or_else(|| CommandError::new(format!("image {name} is not in the bundle")))?;
-        }
     }
     Ok(())
 }
@@ -192,11 +156,4 @@ fn report_missing_code(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandEr
         }
     }
     Ok(())
-}
-
-/// Removes bundles from the store. A failure only costs disk space.
-fn discard(store: &Store, is_unneeded: &dyn Fn(&Bundle) -> bool) {
-    let Ok(all) = store.list() else { return };
-    let kept: Vec<_> = all.iter().filter(|bundle| !is_unneeded(bundle)).map(|bundle| bundle.digest).collect();
-    drop(store.retain(&kept));
 }

@@ -25,6 +25,7 @@ use sampan_config::args::CheckArgs;
 use sampan_config::installed::InstalledService;
 use sampan_config::pod_settings;
 use sampan_config::settings::API_PORT;
+use sampan_dev::rootless::{Machine, NO_LIMITS};
 
 /// How long a server on this machine may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -258,7 +259,7 @@ fn low_ports(first: &str) -> Finding {
         Ok(first) if !root && first > 80 => warn(
             "low ports",
             format!(
-                "pods cannot listen below {first}; 'sysctl net.ipv4.ip_unprivileged_port_start=80' allows it"
+                "the machine's programs reach ports below {first} of Services and Ingresses at 10000 more; 'sysctl net.ipv4.ip_unprivileged_port_start=80' changes that"
             ),
         ),
         _ => pass("low ports", "pods can listen on any port"),
@@ -318,7 +319,16 @@ fn linux_containers() -> Finding {
     }
     match sampan_linux::find(None) {
         Some(found) => pass(what, format!("by the runtime at {}", found.path().display())),
-        None => pass(what, "no container runtime here that this user may use; WebAssembly pods need none"),
+        None => match Machine::examine() {
+            Ok(Machine { has_cgroups: true }) => pass(what, "by 'sampan dev --linux', without root"),
+            Ok(_) => warn(what, format!("by 'sampan dev --linux', without root, but {NO_LIMITS}")),
+            Err(error) => pass(
+                what,
+                format!(
+                    "none; WebAssembly pods need no container runtime. 'sampan dev --linux' starts one without root, but {error}"
+                ),
+            ),
+        },
     }
 }
 

@@ -161,13 +161,37 @@ impl Dashboard {
                 Err(error) => status(StatusCode::BAD_GATEWAY, &sampan_util::error::chain(&error)),
             };
         }
+        let uri = request.uri().clone();
         match self.forward(request).await {
+            Ok(response)
+                if uri.path() == sampan_problems::PATH && matches!(response.status().as_u16(), 403 | 404) =>
+            {
+                Box::pin(self.problems(&uri)).await
+            }
             Ok(response) => response,
             Err(error) => status(
                 StatusCode::BAD_GATEWAY,
                 &format!("the API does not respond: {}", sampan_util::error::chain(&error)),
             ),
         }
+    }
+
+    /// The list of problems from an API that has none, such as an agent's.
+    async fn problems(&self, uri: &http::Uri) -> Response<Body> {
+        let coverage = sampan_problems::Coverage {
+            kind: None,
+            namespace: sampan_roles::server::problems::namespace_of(uri),
+            without_pods_of: None,
+            deadline: tokio::time::Instant::now() + std::time::Duration::from_secs(30),
+        };
+        let mut inspection = sampan_problems::Inspection::new(jiff::Timestamp::now());
+        sampan_problems::collect(&self.client, coverage, &mut inspection).await;
+        let mut response =
+            Response::new(Body::from(serde_json::json!({"items": inspection.finish()}).to_string()));
+        response
+            .headers_mut()
+            .insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
     }
 
     /// Whether a request has the token. The comparison takes constant time, so that its duration reveals nothing

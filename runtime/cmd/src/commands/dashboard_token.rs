@@ -67,7 +67,16 @@ fn objects(role: DashboardRole) -> (String, Vec<Value>) {
         DashboardRole::Viewer => {
             let machines = read("", &["nodes", "persistentvolumes"]);
             let usage = read("metrics.k8s.io", &["nodes", "pods"]);
-            ("viewer", vec![releases, read("sampan.dev", &["sites", "plans"]), machines, usage], Some("view"))
+            (
+                "viewer",
+                vec![
+                    releases,
+                    read("sampan.dev", &["sites", "plans", "snapshotschedules", "snapshotfiles"]),
+                    machines,
+                    usage,
+                ],
+                Some("view"),
+            )
         }
         DashboardRole::Admin => ("admin", Vec::new(), Some("cluster-admin")),
     };

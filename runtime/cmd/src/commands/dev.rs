@@ -1,21 +1,31 @@
 //! `sampan dev`: starts a cluster on this machine and applies manifests, if any are given.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use sampan_images::SPIN_VARIABLE;
 
 use sampan_base::error::CommandError;
+use sampan_base::features::LINUX_CONTAINERS;
 use sampan_config::args::DevArgs;
 use sampan_config::settings::Settings;
-use sampan_dev::clusters::{Session, detached, throwaway};
+use sampan_dev::clusters::{Session, detached, has_linux, throwaway};
 use sampan_dev::local_registry::LocalRegistry;
 use sampan_dev::pods::{Foreground, Logs};
+use sampan_dev::rootless::inside::Inside;
+use sampan_dev::rootless::{Machine, outside};
 use sampan_dev::server::DevServer;
 use sampan_dev::sources::Sources;
 use sampan_process::supervisor::Supervisor;
 
+/// With `--watch`, a build is optimised only if no save has replaced it for so long.
+const WATCHED_OPTIMISE_AFTER: Duration = Duration::from_secs(300);
+
 pub(super) fn run(mut args: DevArgs) -> Result<ExitCode, CommandError> {
     check(&args)?;
+    if let Some(directory) = args.session.inside.take().filter(|_| LINUX_CONTAINERS.is_built) {
+        return serve_inside(args, &Inside::connect(directory)?);
+    }
     if args.session.child_dir.is_none() {
         if let Some((program, arguments)) = args.session.command.split_first() {
             return throwaway::run(&args, program, arguments);
@@ -46,9 +56,42 @@ fn check(args: &DevArgs) -> Result<(), CommandError> {
     Err(CommandError::new(mistake))
 }
 
-/// Runs the cluster in this process.
+/// Runs the cluster in this process, or for `--linux` in namespaces below it.
 fn serve(args: DevArgs, session: Option<&Session>) -> Result<ExitCode, CommandError> {
-    let mut settings = Settings::dev(args.cluster)?;
+    let mut machine = None;
+    if has_linux(&args.session, &args.cluster)? {
+        outside::check(&args.cluster)?;
+        machine = Some(Machine::examine()?);
+    }
+    let settings = settings(&args)?;
+    // Manifests are read before the cluster starts, so that mistakes in them are reported immediately.
+    let sources = if args.watch && args.session.child_dir.is_none() {
+        Sources::retrying(args.paths.clone(), spin_variables())?
+    } else {
+        Sources::new(args.paths.clone(), args.watch, spin_variables())?
+    };
+    if let Some(session) = session {
+        session.record(&settings)?;
+    }
+    match machine {
+        Some(machine) if const { LINUX_CONTAINERS.is_built } => {
+            outside::run(machine, &settings.node.data_dir, session.and_then(Session::slot), &sources)
+        }
+        _ => server(&args, sources, session, None).serve(&settings, Supervisor::System),
+    }
+}
+
+/// Runs the cluster in the namespaces that another `sampan dev` has started.
+fn serve_inside(mut args: DevArgs, inside: &Inside) -> Result<ExitCode, CommandError> {
+    let session = Session::inherit(inside, &args.session, &mut args.cluster)?;
+    let mut settings = settings(&args)?;
+    let sources = inside.sources(args.paths.clone(), args.watch)?;
+    inside.prepare(&mut settings)?;
+    server(&args, sources, Some(&session), Some(inside)).serve(&settings, Supervisor::System)
+}
+
+fn settings(args: &DevArgs) -> Result<Settings, CommandError> {
+    let mut settings = Settings::dev(args.cluster.clone())?;
     settings.node.opens_host = true;
     if let Some(name) = &args.session.name {
         settings.title.clone_from(name);
@@ -56,20 +99,26 @@ fn serve(args: DevArgs, session: Option<&Session>) -> Result<ExitCode, CommandEr
     if args.loopback_only {
         settings.node.keep_on_loopback();
     }
-    // Manifests are read before the cluster starts, so that mistakes in them are reported immediately.
-    let is_foreground = args.session.child_dir.is_none();
-    let sources = if args.watch && is_foreground {
-        Sources::retrying(args.paths, spin_variables())?
-    } else {
-        Sources::new(args.paths, args.watch, spin_variables())?
-    };
-    if let Some(session) = session {
-        session.record(&settings)?;
+    if args.watch {
+        settings.node.optimise_after = WATCHED_OPTIMISE_AFTER;
     }
-    let registry = LocalRegistry::new(&args.registry);
+    Ok(settings)
+}
+
+fn server<'a>(
+    args: &DevArgs,
+    sources: Sources,
+    session: Option<&'a Session>,
+    inside: Option<&Inside>,
+) -> DevServer<'a> {
     let logs = if args.no_logs { Logs::Hidden } else { Logs::Printed };
-    let foreground = is_foreground.then(|| Foreground::new(logs));
-    DevServer { registry, sources, session, foreground }.serve(&settings, Supervisor::System)
+    DevServer {
+        registry: LocalRegistry::new(&args.registry),
+        sources,
+        session,
+        foreground: args.session.child_dir.is_none().then(|| Foreground::new(logs)),
+        shared_ports: inside.map(Inside::ports),
+    }
 }
 
 /// The variables of Spin applications in this process's environment.

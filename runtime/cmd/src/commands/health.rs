@@ -4,6 +4,7 @@ use std::io;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use sampan_problems::{Machine, ObjectName, Problem, Severity, Trouble};
 use sampan_readiness::SETTLE;
 use sampan_upgrade::Directory;
 use sampan_upgrade::control::{self, PodState, Request, Status};
@@ -22,7 +23,8 @@ const HEALTHY: u8 = 0;
 const NOT_RUNNING: u8 = 2;
 const UNHEALTHY: u8 = 3;
 const PODS_NOT_READY: u8 = 4;
-/// How often `--wait` asks.
+const HAS_PROBLEMS: u8 = 5;
+/// How often `--wait` asks, at most.
 const POLL: Duration = Duration::from_millis(250);
 
 pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
@@ -35,7 +37,8 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
         let selected = selected.unwrap_or_else(|| InstalledService::of_this_machine().data_dir);
         let data_dir = data_dir::choose(Mode::Server, Some(selected))?;
         let directory = Directory::new(&data_dir);
-        let status = runtime.block_on(control::call(&directory, Request::Status));
+        let asked = Instant::now();
+        let status = runtime.block_on(ask(&directory));
         let has_pods = !args.ignore_pods && status.as_ref().is_ok_and(|status| !status.pods.is_empty());
         let (code, text) = match status {
             Ok(status) => evaluate(&status, args),
@@ -75,42 +78,131 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
                 .for_each(|line| super::print(&format!("{line}\n")));
             return Ok(ExitCode::from(code));
         }
-        std::thread::sleep(POLL);
+        // A server reads most of its objects for a response, and has other work to do.
+        std::thread::sleep(POLL.max(asked.elapsed()));
     }
 }
 
-/// The exit code and its reason, followed by a line for each warning and each Release that is not ready.
-fn evaluate(status: &Status, args: &HealthArgs) -> (u8, String) {
-    let (code, mut text) = worst_finding(status, args);
-
-    text.extend(status.warnings.iter().flat_map(|warning| ["\n", warning.as_str()]));
-    text.extend(status.releases.iter().flat_map(|release| ["\n", release.summary.as_str()]));
-    // It changes no exit code: an update tool would roll back for it, which cures nothing.
-    text.extend(status.quota_warning.iter().flat_map(|warning| ["\nwarning: ", warning.as_str()]));
-    (code, text)
+/// The service's status with its list of problems.
+pub(super) async fn ask(directory: &Directory) -> io::Result<Status> {
+    match control::call(directory, Request::Problems).await {
+        // A service before version 0.7 hangs up.
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            let status = control::call(directory, Request::Status).await?;
+            // A newer one was only stopping or starting.
+            if !status.name.is_empty() {
+                return Err(error);
+            }
+            Ok(Status { list: legacy_list(&status), ..status })
+        }
+        response => response,
+    }
 }
 
-fn worst_finding(status: &Status, args: &HealthArgs) -> (u8, String) {
-    let names = |state| status.pods.iter().filter(move |pod| pod.state == state).map(|pod| pod.name.as_str());
-    let unready: Vec<_> = names(PodState::NotReady).collect();
-    if !status.problems.is_empty() {
-        (UNHEALTHY, format!("not healthy: {}", status.problems.join("; ")))
-    } else if status.is_damaged && !args.ignore_damage {
-        (UNHEALTHY, "not healthy: it has damaged files that could not be repaired".to_owned())
-    } else if status.offline && !args.allow_offline {
-        (UNHEALTHY, "not healthy: the agent is not connected to a server".to_owned())
-    } else if !unready.is_empty() && !args.ignore_pods {
-        (PODS_NOT_READY, format!("pods are not ready: {}", unready.join(", ")))
-    } else if !status.misconfigured_pods.is_empty() && !args.ignore_pods {
-        (PODS_NOT_READY, format!("pods have invalid settings: {}", status.misconfigured_pods.join(", ")))
-    } else if status.releases.iter().any(|release| release.is_down) && !args.ignore_pods {
-        (PODS_NOT_READY, "the workloads of a release are not ready".to_owned())
+/// The findings of a service before version 0.7 as problems.
+fn legacy_list(status: &Status) -> Vec<Problem> {
+    let mut list = Vec::new();
+    let mut add = |kind: &str, name: &str, severity, reason: &str, message: &str| {
+        let object = ObjectName { kind: kind.to_owned(), name: name.to_owned(), ..ObjectName::default() };
+        list.push(Problem {
+            severity,
+            reason: reason.to_owned(),
+            object,
+            message: message.to_owned(),
+            ..Problem::default()
+        });
+    };
+    let damage = status.is_damaged.then_some((Trouble::DataDamaged, "see below"));
+    let offline = status.offline.then_some((Trouble::Disconnected, "the agent is not connected to a server"));
+    let own = status.problems.iter().map(|problem| (Trouble::NotServing, problem.as_str()));
+    for (trouble, message) in own.chain(damage).chain(offline) {
+        add(Machine::KIND, "here", Severity::NotReady, &trouble.reason(), message);
+    }
+    for pod in status.pods.iter().filter(|pod| pod.state == PodState::NotReady) {
+        add("Pod", &pod.name, Severity::NotReady, "PodNotReady", "it is not ready");
+    }
+    for pod in &status.misconfigured_pods {
+        add("Pod", pod, Severity::Failed, "InvalidSettings", "it has invalid settings");
+    }
+    for release in &status.releases {
+        let severity = if release.is_down { Severity::NotReady } else { Severity::Warning };
+        add("Release", "here", severity, "ReleaseNotReady", &release.summary);
+    }
+    for warning in status.warnings.iter().chain(&status.quota_warning) {
+        add(Machine::KIND, "here", Severity::Warning, "", warning);
+    }
+    list
+}
+
+/// The exit code that a problem calls for.
+fn code_of(problem: &Problem, machine: &str, args: &HealthArgs) -> u8 {
+    let is = |trouble: Trouble| problem.reason == trouble.reason();
+    if !problem.fails(machine) {
+        return if args.strict { HAS_PROBLEMS } else { HEALTHY };
+    }
+    let (code, is_excused) = if problem.object.kind != Machine::KIND || is(Trouble::PodsMissing) {
+        (PODS_NOT_READY, args.ignore_pods)
     } else {
-        let ready = names(PodState::Ready).count();
         (
-            HEALTHY,
-            format!("healthy: version {}, {ready} of {} pods ready", status.version, ready + unready.len()),
+            UNHEALTHY,
+            is(Trouble::DataDamaged) && args.ignore_damage || is(Trouble::Disconnected) && args.allow_offline,
         )
+    };
+    if is_excused { HEALTHY } else { code }
+}
+
+/// The exit code and its reason, followed by two lines for each problem.
+fn evaluate(status: &Status, args: &HealthArgs) -> (u8, String) {
+    let codes = status.list.iter().map(|problem| code_of(problem, &status.name, args));
+    let code = codes.filter(|code| *code != HEALTHY).min().unwrap_or(HEALTHY);
+    let causes: Vec<&Problem> =
+        status.list.iter().filter(|problem| code_of(problem, &status.name, args) == code).collect();
+    let mut lines = vec![headline(code, &causes, status)];
+    for problem in &status.list {
+        // The text of a guest must not pass for further lines, or control the terminal.
+        lines.push(problem.to_string().replace(char::is_control, " "));
+        if !problem.cure.is_empty() {
+            let since = problem.since.map(|since| format!(" since {since:.0}")).unwrap_or_default();
+            lines.push(format!("  {}{since}; {}", problem.severity, problem.cure));
+        }
+    }
+    (code, lines.join("\n"))
+}
+
+fn headline(code: u8, causes: &[&Problem], status: &Status) -> String {
+    let pods = |has_invalid_settings: bool| {
+        let pods = causes.iter().filter(|problem| problem.object.kind != "Release");
+        let chosen = pods.filter(|problem| (problem.reason == "InvalidSettings") == has_invalid_settings);
+        let name = |problem: &&Problem| {
+            if problem.object.kind == "Pod" { problem.object.path() } else { problem.message.clone() }
+        };
+        Some(chosen.map(name).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+    };
+    match (code, pods(false), pods(true)) {
+        (UNHEALTHY, ..) => {
+            let mut messages: Vec<&str> = causes
+                .iter()
+                .map(|problem| match problem.reason == Trouble::DataDamaged.reason() {
+                    true => "it has damaged files that could not be repaired",
+                    false => &problem.message,
+                })
+                .collect();
+            messages.dedup();
+            format!("not healthy: {}", messages.join("; "))
+        }
+        (PODS_NOT_READY, Some(names), _) => format!("pods are not ready: {names}"),
+        (PODS_NOT_READY, None, Some(names)) => format!("pods have invalid settings: {names}"),
+        (PODS_NOT_READY, None, None) => "the workloads of a release are not ready".to_owned(),
+        (HAS_PROBLEMS, ..) => "this machine works, but there are problems".to_owned(),
+        _ => {
+            let count = |state| status.pods.iter().filter(|pod| pod.state == state).count();
+            let ready = count(PodState::Ready);
+            format!(
+                "healthy: version {}, {ready} of {} pods ready",
+                status.version,
+                ready + count(PodState::NotReady)
+            )
+        }
     }
 }
 
@@ -132,12 +224,13 @@ mod tests {
             ..Status::default()
         };
         for (status, options, code) in [
-            (release(true), "--wait", PODS_NOT_READY),
+            (release(true), "--strict", PODS_NOT_READY),
             (release(true), "--ignore-pods", HEALTHY),
             (release(false), "--wait", HEALTHY),
+            (release(false), "--strict", HAS_PROBLEMS),
             (Status { is_damaged: true, ..Status::default() }, "--ignore-pods", UNHEALTHY),
             (Status { is_damaged: true, ..Status::default() }, "--ignore-damage", HEALTHY),
-            (with(PodState::Ready), "--wait", HEALTHY),
+            (with(PodState::Ready), "--strict", HEALTHY),
             (with(PodState::Failed), "--wait=3s", HEALTHY),
             (with(PodState::NotReady), "--wait 3s", PODS_NOT_READY),
             (offline.clone(), "--ignore-pods", UNHEALTHY),
@@ -147,9 +240,9 @@ mod tests {
         ] {
             let words = ["sampan", "health"].into_iter().chain(options.split(' ')).map(Into::into);
             let Command::Health(args) = parse(words.collect()).unwrap().command else { unreachable!() };
-            let (found, text) = evaluate(&status, &args);
+            let (found, text) = evaluate(&Status { list: legacy_list(&status), ..status.clone() }, &args);
             assert_eq!(found, code, "{options}: {status:?}");
-            assert_eq!(text.ends_with("\nrelease shop is not ready"), !status.releases.is_empty(), "{text}");
+            assert_eq!(text.ends_with("release shop is not ready"), !status.releases.is_empty(), "{text}");
         }
     }
 }

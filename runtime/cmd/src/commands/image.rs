@@ -2,21 +2,21 @@
 //! which sees the changes immediately.
 
 use std::fmt::Write as _;
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
-use sampan_cri::{ImageInfo, ImageService as _, Progress};
-use sampan_images::{Library, LibraryError, Reference, VolumeLibrary};
-use sampan_join::MachineRole;
+use sampan_cri::{ImageInfo, ImageService as _};
+use sampan_images::{Library, LibraryError, VolumeLibrary};
 use sampan_kubelet::paths::Paths;
 use sampan_kubelet::volumes::image as mounted;
 use sampan_wasm::ImageStore;
-use sampan_wasm::artifact::{ArtifactError, Compiler, built_in_modules};
-use sampan_wasm::engine::{Engines, Tier};
+use sampan_wasm::artifact::{Compiler, built_in_modules};
+use sampan_wasm::engine::Tier;
 
+use crate::operations::image::{self, Importer, full_name, is_agent};
+use crate::operations::linux_image as linux;
 use crate::owner::{self, Input};
 use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
@@ -27,11 +27,6 @@ use sampan_config::registries::RegistriesFile;
 use sampan_dev::clusters::select::Access;
 use sampan_dev::clusters::target;
 use sampan_dev::selected_dir;
-
-/// How often the progress bar is redrawn.
-const REDRAW: Duration = Duration::from_millis(100);
-/// The length of a full bar in characters.
-const BAR: u64 = 30;
 
 pub(super) fn run(args: ImageArgs) -> Result<ExitCode, CommandError> {
     if let ImageCommand::Compile { into: Some(program) } = &args.command {
@@ -87,8 +82,14 @@ fn execute(command: ImageCommand, data_dir: &Path) -> Result<String, CommandErro
     let unusable = || format!("the images in {} cannot be used", path.display());
     let library = Arc::new(Library::open(&path).with_context(unusable)?);
     let volumes = VolumeLibrary::open(library.clone()).with_context(unusable)?;
+    let mut of_linux = Vec::new();
     if let ImageCommand::Rm { names } = &command {
-        names.iter().try_for_each(|name| check_stored(&library, &volumes, name))?;
+        for name in names {
+            match check_stored(&library, &volumes, name) {
+                Err(_) if linux::has(data_dir, name)? => of_linux.push(name.clone()),
+                stored => stored?,
+            }
+        }
     }
     if !matches!(command, ImageCommand::Ls) {
         target::announce(data_dir);
@@ -96,7 +97,8 @@ fn execute(command: ImageCommand, data_dir: &Path) -> Result<String, CommandErro
     Ok(match command {
         ImageCommand::Import { name, file, volume: true } => import_volume(&volumes, &name, &file)?,
         ImageCommand::Import { name, file, volume: false } => {
-            import(&library, &path, &name, &file, is_agent(data_dir))?
+            let id = image::import(&importer(), &library, data_dir, &name, &file)?;
+            format!("{} {}\n", full_name(&name), short(&id))
         }
         ImageCommand::Pull { names, private_registry } => {
             pull(&path, &names, &RegistriesFile::new(private_registry, data_dir), is_agent(data_dir))?
@@ -104,10 +106,13 @@ fn execute(command: ImageCommand, data_dir: &Path) -> Result<String, CommandErro
         ImageCommand::Compile { .. } => compile_built_in(&path)?,
         ImageCommand::Ls => {
             let runs = library.list().with_context(cannot_read)?.into_iter().map(|held| held.info);
-            table(&runs.chain(volumes.list().with_context(cannot_read)?).collect::<Vec<_>>())
+            let stored = runs.chain(volumes.list().with_context(cannot_read)?);
+            table(&stored.chain(linux::list(data_dir)?).collect::<Vec<_>>())
         }
-        ImageCommand::Rm { names } => {
-            remove(&library, (&volumes, &Paths::new(&data_dir.join("kubelet"))), &names)?
+        ImageCommand::Rm { mut names } => {
+            names.retain(|name| !of_linux.contains(name));
+            let removed = remove(&library, (&volumes, &Paths::new(&data_dir.join("kubelet"))), &names)?;
+            removed + &linux::remove(data_dir, &of_linux)?
         }
     })
 }
@@ -127,34 +132,19 @@ fn cannot_read() -> String {
     "the images cannot be read".to_owned()
 }
 
-/// Whether the machine has joined a cluster as an agent, so that a server can compile for it.
-fn is_agent(data_dir: &Path) -> bool {
-    let joined = sampan_join::joined(&data_dir.join("tls")).ok().flatten();
-    joined.is_some_and(|joined| !joined.roles.contains(&MachineRole::Server))
+/// The user at the terminal.
+fn importer() -> Importer<'static> {
+    Importer {
+        compiler: Compiler::this_program(),
+        interfaces: Default::default(),
+        notice: &print_notice,
+        has_terminal: std::io::stderr().is_terminal(),
+    }
 }
 
-fn import(
-    library: &Library,
-    images: &Path,
-    name: &str,
-    file: &Path,
-    is_agent: bool,
-) -> Result<String, CommandError> {
-    let held =
-        library.import(name, file).map_err(|error| CommandError::new(sampan_util::error::chain(&error)))?;
-    let name = &full_name(name);
-    match store(images) {
-        Ok(store) => sampan_base::runtime::current_thread()?.block_on(compile(
-            &store,
-            name,
-            &held.info.id,
-            is_agent,
-        ))?,
-        Err(error) => {
-            print_notice(&format!("{name} is not compiled yet: {}", sampan_util::error::chain(&error)))
-        }
-    }
-    Ok(format!("{name} {}\n", short(&held.info.id)))
+/// The image store with this program as its compiler.
+pub(super) fn store(images: &Path) -> Result<ImageStore, CommandError> {
+    image::store(images, Compiler::this_program())
 }
 
 fn import_volume(volumes: &VolumeLibrary, name: &str, file: &Path) -> Result<String, CommandError> {
@@ -173,9 +163,10 @@ fn pull(
     let mut text = String::new();
     sampan_base::runtime::current_thread()?.block_on(async {
         for name in names {
-            let info = with_progress(&store, name, name, store.pull(name, &[])).await;
+            let info = image::with_progress(&importer(), &store, name, name, store.pull(name, &[])).await;
             let info = info.map_err(|error| CommandError::new(error.to_string()))?;
-            compile(&store, name, &info.id, is_agent).await?;
+            let compiled = image::compile(&importer(), &store, name, &info.id, is_agent).await;
+            compiled.map_err(|error| CommandError::new(error.to_string()))?;
             // Writing to a String cannot fail.
             let _ = writeln!(text, "{} {}", full_name(name), short(&info.id));
         }
@@ -216,86 +207,6 @@ fn ship_built_in(program: &Path) -> Result<String, CommandError> {
     Ok(format!("{} has the code of {} modules for {processor}\n", program.display(), modules.len()))
 }
 
-/// A name as it is stored: `docker.io/library/app:latest` for `app`. The same image may have other names too.
-fn full_name(name: &str) -> String {
-    name.parse::<Reference>().map_or_else(|_| name.to_owned(), |reference| reference.to_string())
-}
-
-/// The image store with the compiler.
-pub(super) fn store(images: &Path) -> Result<ImageStore, CommandError> {
-    let engines = Engines::new()
-        .with_context(|| "WebAssembly cannot run here; 'sampan check' tells more".to_owned())?;
-    ImageStore::open_shared(images, engines, Compiler::this_program())
-        .with_context(|| format!("the images in {} cannot be used", images.display()))
-}
-
-/// Compiles an image. Only a lack of memory is an error, and not on an agent: after other failures the node tries again,
-/// and tells its pods.
-async fn compile(store: &ImageStore, name: &str, id: &str, is_agent: bool) -> Result<(), CommandError> {
-    let mut compiled = with_progress(store, name, id, store.optimise(id)).await;
-    if let Err(error @ ArtifactError::OutOfMemory { .. }) = compiled {
-        compiled = with_progress(store, name, id, store.load(id)).await;
-        if compiled.as_ref().is_ok_and(|image| image.tier() == Tier::Baseline) {
-            print_notice(&format!("{name} is not optimised, and runs slower: {error}"));
-        }
-    }
-    match compiled {
-        Ok(image) => sampan_wasm::image_warnings(&image)
-            .iter()
-            .for_each(|text| print_notice(&format!("{name}: {text}"))),
-        Err(ArtifactError::OutOfMemory { needed, spare }) if is_agent => print_notice(&format!(
-            "{name} is not compiled yet: that needs about {} MiB of memory, and this node can spare {} MiB; a server will compile it when the first pod starts",
-            needed.div_ceil(1 << 20),
-            spare >> 20
-        )),
-        Err(error @ ArtifactError::NoCompiler) => print_notice(&format!(
-            "{name} is not compiled yet: {error}; a server must compile it when the first pod starts"
-        )),
-        Err(error @ ArtifactError::OutOfMemory { .. }) => {
-            return Err(CommandError::new(format!("{name} is stored, but cannot run here: {error}")));
-        }
-        Err(error) => {
-            print_notice(&format!("{name} is not compiled yet: {}", sampan_util::error::chain(&error)))
-        }
-    }
-    Ok(())
-}
-
-/// Waits for work on `key`; shows its progress if there is a terminal.
-async fn with_progress<T>(store: &ImageStore, name: &str, key: &str, work: impl Future<Output = T>) -> T {
-    let mut terminal = std::io::stderr();
-    let (mut work, mut drawn) = (std::pin::pin!(work), false);
-    loop {
-        if let Ok(done) = tokio::time::timeout(REDRAW, &mut work).await {
-            if drawn {
-                let _ = write!(terminal, "\r\x1b[K");
-            }
-            return done;
-        }
-        if let Some(progress) = store.progress(key).filter(|_| terminal.is_terminal()) {
-            // If the terminal was closed, the work continues.
-            let _ = write!(terminal, "\r\x1b[K{}", line(name, progress)).and_then(|()| terminal.flush());
-            drawn = true;
-        }
-    }
-}
-
-/// The progress as a bar.
-fn line(name: &str, progress: Progress) -> String {
-    let (operation, done, total) = match progress {
-        Progress::Waiting => return format!("{name}: waiting"),
-        Progress::Fetching { done, total } => ("fetching", done, total),
-        Progress::Compiling { done, total } => ("compiling", done, total),
-    };
-    let part = |of: u64| done.min(total).saturating_mul(of).checked_div(total).unwrap_or(0);
-    let full = "#".repeat(usize::try_from(part(BAR)).unwrap_or(0));
-    format!(
-        "{name}: {operation} [{full:-<width$}] {} %",
-        part(100),
-        width = usize::try_from(BAR).unwrap_or(0)
-    )
-}
-
 /// Removes images; images for volumes only if no pod mounts them.
 fn remove(
     library: &Library,
@@ -324,7 +235,11 @@ fn remove(
 fn table(images: &[ImageInfo]) -> String {
     let mut rows = vec![["IMAGE".to_owned(), "ID".to_owned(), "SIZE".to_owned()]];
     for image in images {
-        let mark = if image.handler == "volume" { "   (for volumes)" } else { "" };
+        let mark = match image.handler.as_str() {
+            "volume" => "   (for volumes)",
+            "oci" => "   (Linux)",
+            _ => "",
+        };
         for name in &image.names {
             rows.push([name.clone(), short(&image.id), format!("{}{mark}", size(image.size_bytes))]);
         }
@@ -351,14 +266,6 @@ pub(super) fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_bar_shows_the_progress() {
-        let bar = |done, total| line("a", Progress::Compiling { done, total });
-        assert_eq!(bar(0, 0), format!("a: compiling [{}] 0 %", "-".repeat(30)));
-        assert_eq!(bar(1, 2), format!("a: compiling [{}{}] 50 %", "#".repeat(15), "-".repeat(15)));
-        assert_eq!(bar(9, 2), format!("a: compiling [{}] 100 %", "#".repeat(30)));
-    }
 
     #[test]
     fn sizes_and_ids_are_short() {

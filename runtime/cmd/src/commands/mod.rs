@@ -10,7 +10,6 @@ mod completions;
 mod dashboard;
 mod dashboard_token;
 mod dev;
-mod etcd_snapshot;
 mod health;
 mod image;
 mod install;
@@ -64,6 +63,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         }
         Command::Install(args) => install::install(args),
         Command::Uninstall(args) => install::uninstall(args),
+        Command::FactoryReset(args) => install::factory::reset(&args),
         Command::Upgrade(args) => upgrade::run(&args),
         Command::UpgradeTrial(args) => upgrade::trial(args),
         Command::Health(args) => health::run(&args),

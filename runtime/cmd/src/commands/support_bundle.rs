@@ -43,7 +43,11 @@ pub(super) fn run(args: SupportBundleArgs) -> Result<ExitCode, CommandError> {
         service_files.extend(service.path("private-registry"));
         service_files.push(service.config_file);
     }
+    let asked = sampan_base::runtime::current_thread()?
+        .block_on(super::health::ask(&sampan_upgrade::Directory::new(&data_dir)));
+    let problems = asked.map(|status| status.list.iter().map(|problem| serde_json::json!(problem)).collect());
     let request = Request {
+        problems: problems.map_err(|error| format!("the service does not respond: {error}")),
         service_files,
         store: store::config(&data_dir),
         kubeconfig: sampan_dev::clusters::target::stored_kubeconfig(&data_dir)

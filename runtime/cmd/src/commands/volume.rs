@@ -27,6 +27,10 @@ pub(super) fn run(args: VolumeArgs) -> Result<ExitCode, CommandError> {
         let target = Target::select(Access::Change, args.connection)?;
         return sampan_base::runtime::current_thread()?.block_on(recreate(&target, claim));
     }
+    if let VolumeCommand::Rm { node, path } = &args.command {
+        let target = Target::select(Access::Change, args.connection)?;
+        return sampan_base::runtime::current_thread()?.block_on(Box::pin(remove(&target, node, path)));
+    }
     let target = Target::select(Access::Read, args.connection)?;
     // Without retries, an offline node is reported at once.
     sampan_base::runtime::current_thread()?.block_on(async {
@@ -42,6 +46,20 @@ async fn recreate(target: &Target, claim: &str) -> Result<ExitCode, CommandError
     sampan_base::output::print_notice(
         "a pod that still runs with the lost directory gets the new one only if you delete the pod",
     );
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn remove(target: &Target, node: &str, path: &str) -> Result<ExitCode, CommandError> {
+    let client = target.client(Retry::Never)?;
+    let listed = directories(&client, node).await?;
+    let Some(directory) = listed.iter().find(|directory| directory.path == path.trim_end_matches('/')) else {
+        return Err(CommandError::new(format!(
+            "node {node} keeps no directory {path}; 'sampan volume ls' lists them"
+        )));
+    };
+    let removed = sampan_recovery::claim::remove_kept(&client, node, directory).await;
+    removed.with_context(|| format!("failed to remove {path}"))?;
+    super::print(&format!("removed {path} from node {node}\n"));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -77,8 +95,17 @@ async fn list(patient: kube::Client, client: kube::Client) -> Result<ExitCode, C
 }
 
 async fn directories(client: &kube::Client, node: &str) -> Result<Vec<Directory>, CommandError> {
+    let found = list_node(client, node, directory::WITH_KEPT).await?;
+    if found.iter().any(|directory| directory.role != Role::Volume) {
+        return Ok(found);
+    }
+    // A node of version 0.6 ignores that query.
+    list_node(client, node, directory::WITH_COPIES).await
+}
+
+async fn list_node(client: &kube::Client, node: &str, query: &str) -> Result<Vec<Directory>, CommandError> {
     let failed = || format!("failed to list the directories of node {node}");
-    let request = http::Request::get(format!("{}?{}", directory::list_path(node), directory::WITH_COPIES))
+    let request = http::Request::get(format!("{}?{query}", directory::list_path(node)))
         .body(Vec::new())
         .with_context(failed)?;
     match tokio::time::timeout(TIMEOUT, client.request_text(request)).await.with_context(failed)? {
@@ -102,11 +129,16 @@ fn row(node: &str, directory: &Directory, volumes: &[PersistentVolume]) -> [Stri
         (None, Role::Volume) => "Unclaimed",
         (None, Role::Copy) => "Copy",
         (None, Role::Replaced) => "Replaced",
+        (None, Role::Database) => "Database",
+        (None, Role::Keys) => "Keys",
+        (None, Role::Messages) => "Messages",
     };
     let modified = Timestamp::from_second(directory.modified).unwrap_or_default().to_string();
     [
         node.to_owned(),
-        claim.unwrap_or_else(|| "<unknown>".to_owned()),
+        claim.unwrap_or_else(|| {
+            if directory.role == Role::Volume { "<unknown>" } else { "<none>" }.to_owned()
+        }),
         status.to_owned(),
         modified,
         directory.path.clone(),

@@ -1,7 +1,7 @@
-import * as config from "wasi:config/store@0.2.0-rc.1";
-
-// Answers each request.
-addEventListener("fetch", (event) => {
-  const { pathname } = new URL(event.request.url);
-  event.respondWith(new Response(`${config.get("GREETING") ?? "Hi"} from JavaScript, at ${pathname}\n`));
-});
+export default {
+  // Responds to each request. The application of a framework such as Hono can be the default export too.
+  async fetch(request) {
+    const { pathname } = new URL(request.url);
+    return new Response(`${process.env.GREETING ?? "Hi"} from JavaScript, at ${pathname}\n`);
+  },
+};

@@ -52,8 +52,18 @@ async fn node_named_ready(client: &kube::Client, agent: &Machine, name: &str) {
 pub(crate) async fn create(client: &kube::Client, agent: &Machine, manifest: serde_json::Value) {
     let pods = Api::<Pod>::default_namespaced(client.clone());
     let pod: Pod = serde_json::from_value(manifest).unwrap();
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    let mut has_failed = false;
     // The default service account may not exist yet.
-    until("the pod is taken", agent, || async { pods.create(&PostParams::default(), &pod).await.ok() }).await;
+    while let Err(error) = pods.create(&PostParams::default(), &pod).await {
+        // A write whose response was an error may have been stored all the same.
+        if has_failed && matches!(&error, kube::Error::Api(status) if status.reason == "AlreadyExists") {
+            return;
+        }
+        has_failed = true;
+        assert!(Instant::now() < deadline, "the pod is not taken: {error}\n{}", agent.errors());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 pub(crate) async fn ready(client: &kube::Client, agent: &Machine, name: &str) -> Pod {

@@ -99,6 +99,9 @@ async fn one_file_brings_a_dead_device_back_under_another_name_with_its_data_and
     new.start().await;
 
     let site = Site(new.client().await);
+    new.ok(&["health", "--wait", "--ignore-pods"]);
+    assert_eq!(site.get("/api/v1/pods?fieldSelector=spec.nodeName%3Ddead").await["items"], json!([]));
+    assert!(!new.errors().contains("no volume names"), "{}", new.errors());
     for app in ["web", "orders"] {
         let runs_here = |pods: &Value| {
             pods["items"][0]["spec"]["nodeName"] == "successor"
@@ -155,6 +158,11 @@ async fn the_claim_of_an_agent_is_saved_at_one_moment_and_restored_alone() {
     let kept =
         listed.lines().find(|row| row.contains("Replaced")).unwrap().split_whitespace().last().unwrap();
     assert_eq!(std::fs::read(format!("{kept}/book")).unwrap(), b"newer");
+    let remove = |path: &str| run(&server, &["volume", "rm", "gateway", path]);
+    assert_says(remove(orders.to_str().unwrap()), 1, "names it");
+    assert_says(remove("/etc"), 1, "keeps no directory");
+    assert_says(remove(kept), 0, "removed");
+    assert!(!std::fs::exists(kept).unwrap() && orders.join("book").exists());
 
     assert_says(restore(&["shop/orders", "--into=shop/second"]), 0, "claim shop/second is created");
     assert!(std::fs::read(directory(&site, "second").await.join("book")).unwrap() == book);

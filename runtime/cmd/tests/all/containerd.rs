@@ -120,6 +120,8 @@ async fn linux_pods_and_webassembly_pods_are_one_cluster() {
     let told = exec(&cluster, "linux", "cat; grep -c linux /etc/hosts; exit 3").await;
     assert_eq!(told, ("hello\n1\n".to_owned(), 3));
 
+    Box::pin(a_busy_claim_is_saved_as_of_one_moment(&cluster)).await;
+
     // The host port works, also after a restart of the node.
     assert_eq!(get(host_port).await, "from Linux\n");
 
@@ -138,4 +140,42 @@ async fn linux_pods_and_webassembly_pods_are_one_cluster() {
     purge(&cluster.data_dir());
     assert_eq!(containers(), "");
     assert!(!cni.iter().any(|path| path.exists()) && !cluster.data_dir().exists());
+}
+
+/// The pod never pauses by itself, and any failed probe would restart it.
+async fn a_busy_claim_is_saved_as_of_one_moment(cluster: &Cluster) {
+    let api = crate::releases::Site(cluster.client().await);
+    let claim = json!({"metadata": {"name": "busy"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    api.send("POST", "/api/v1/namespaces/default/persistentvolumeclaims", &claim).await.unwrap();
+    let script = "cd /data; for i in $(seq 200); do echo $i >filler-$i; done; while true; do echo 1 >>a; echo 1 >>z; done";
+    let container = json!({
+        "command": ["sh", "-c", script],
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+        "readinessProbe": {"exec": {"command": ["test", "-e", "/data/z"]}, "periodSeconds": 1, "timeoutSeconds": 30},
+        "livenessProbe": {"exec": {"command": ["true"]}, "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 1},
+    });
+    let mut busy = pod("busy", BUSYBOX, container);
+    busy["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "busy"}}]);
+    cluster.create_pod(busy).await;
+    let node = cluster.wait_for("busy", is_ready).await.spec.unwrap().node_name.unwrap();
+
+    let claim = api.get("/api/v1/namespaces/default/persistentvolumeclaims/busy").await;
+    let volume = claim["spec"]["volumeName"].as_str().unwrap();
+    let volume = api.get(&format!("/api/v1/persistentvolumes/{volume}")).await;
+    let directory = Path::new(volume["spec"]["hostPath"]["path"].as_str().unwrap());
+    let call = format!("/api/v1/nodes/{node}/proxy/sampan/v1/claims/task");
+    let task = json!({"copy": {"copy": "test", "path": directory}});
+    let mut outcome = json!("working");
+    while outcome == "working" {
+        outcome = api.send("POST", &call, &task).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(outcome, "done");
+    let copy = directory.with_file_name("sampan-copies/test").join(directory.file_name().unwrap());
+    let [first, last] = ["a", "z"].map(|name| std::fs::metadata(copy.join(name)).unwrap().len());
+    assert!(first == last || first == last + 2, "{first} and {last} bytes");
+    assert_eq!(exec(cluster, "busy", "echo thawed").await, ("thawed\n".to_owned(), 0));
+    assert_eq!(restarts_of(&cluster.wait_for("busy", is_ready).await), 0);
+    api.send("DELETE", "/api/v1/namespaces/default/pods/busy", &Value::Null).await.unwrap();
+    api.until("/api/v1/namespaces/default/pods/busy", &Value::is_null).await;
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::cluster::{binary, keep_offline, program_as};
+use crate::cluster::{TEST_TIMEOUT, binary, keep_offline, program_as};
 use crate::privileges::Privileges;
 
 const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: one}\n";
@@ -298,6 +298,46 @@ fn a_command_gets_a_fresh_cluster_and_the_standard_streams_and_returns_its_exit_
 }
 
 #[test]
+fn a_build_ends_with_a_cluster_that_is_killed() {
+    let user = User::new();
+    // The build's standard output stays open for as long as any of its processes runs.
+    let build = "(trap '' TERM; echo building; while test -e sampan.yaml; do :; done) & wait";
+    let project = serde_json::json!({"images": [{"name": "app", "build": build, "module": "app.wasm"}]});
+    fs::write(user.path("sampan.yaml"), project.to_string()).unwrap();
+    let mut dev = user.sampan("dev").arg(".").stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(dev.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line == "building"));
+    dev.kill().unwrap();
+    dev.wait().unwrap();
+
+    let (ended, end) = std::sync::mpsc::channel();
+    std::thread::spawn(move || ended.send(lines.count()));
+    assert_eq!(end.recv_timeout(TEST_TIMEOUT), Ok(0));
+}
+
+#[test]
+fn the_import_of_a_module_that_can_never_run_fails_and_changes_nothing() {
+    let user = User::new();
+    for (file, import) in
+        [("good.wasm", ""), ("bad.wasm", r#"(import "wasi_snapshot_preview1" "fd_write" (func))"#)]
+    {
+        let module = wat::parse_str(format!(r#"(module {import} (func (export "_start")))"#)).unwrap();
+        fs::write(user.path(file), module).unwrap();
+    }
+    let images = || user.ok("image", &["ls", "--data-dir", "data"]);
+    user.ok("image", &["import", "app", "good.wasm", "--data-dir", "data"]);
+    let before = images();
+    for name in ["app", "other"] {
+        let output = user.run("image", &["import", name, "bad.wasm", "--data-dir", "data"]);
+        assert!(!output.status.success(), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("cannot be linked"), "{output:?}");
+        assert_eq!(images(), before);
+    }
+    user.ok("image", &["import", "app", "good.wasm", "--data-dir", "data"]);
+    assert_eq!(images(), before);
+}
+
+#[test]
 fn a_command_gets_signals() {
     let user = User::new();
     let mut command = user.sampan("dev");
@@ -431,6 +471,7 @@ fn health_names_a_release_that_is_not_ready() {
     let release = "apiVersion: sampan.dev/v1\nkind: Release\nmetadata: {name: shop}\nspec: {}\n";
     fs::write(user.path("release.yaml"), release).unwrap();
     user.ok("dev", &["--name", "a", "--detach", "--wait", "0", "release.yaml"]);
-    let said = user.ok("health", &["--wait", "--data-dir", ".local/share/sampan-clusters/a/data"]);
-    assert!(said.contains("\nrelease shop is not ready: "), "{said}");
+    let said =
+        user.ok("health", &["--wait", "--ignore-pods", "--data-dir", ".local/share/sampan-clusters/a/data"]);
+    assert!(said.contains("\nrelease shop: no version runs: "), "{said}");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, LogParams, PostParams};
 use kube::runtime::wait::await_condition;
-use sampan::{Cluster, Error};
+use sampan::{Cluster, DeleteAllData, Error};
 use sampan_util::error::chain;
 use serde_json::json;
 
@@ -54,9 +54,16 @@ async fn run_cluster() {
     assert!(matches!(builder.clone().start().await, Err(Error::Ended(_))), "the directory is in use");
     agent.stop().await.unwrap();
     server.stop().await.unwrap();
-    let server = builder.start().await.unwrap();
+    let server = builder.clone().start().await.unwrap();
     let pods: Api<Pod> = Api::default_namespaced(server.client().await.unwrap());
     assert_eq!(phase_of(&pods.get("hello").await.unwrap()), "Succeeded");
+
+    assert!(matches!(builder.factory_reset(DeleteAllData).await, Err(Error::Operation(_))), "it runs");
+    server.stop().await.unwrap();
+    builder.factory_reset(DeleteAllData).await.unwrap();
+    let server = builder.start().await.unwrap();
+    let pods: Api<Pod> = Api::default_namespaced(server.client().await.unwrap());
+    assert!(pods.get_opt("hello").await.unwrap().is_none());
     server.stop().await.unwrap();
 }
 

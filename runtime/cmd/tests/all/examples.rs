@@ -403,6 +403,8 @@ fn every_example_has_a_test() {
     assert_eq!(
         names,
         [
+            // Its test is .ci/usage/appliance-scenario.
+            "appliance",
             "blue-green",
             "fleet",
             "gateway",

@@ -116,6 +116,11 @@ impl Machine {
         self.port = other.port;
     }
 
+    /// Listens on this port from the next start on, as if it had another address.
+    pub(crate) fn move_to(&mut self, port: u16) {
+        self.port = Some(port);
+    }
+
     fn is_server(&self) -> bool {
         self.arguments[0] == "server"
     }

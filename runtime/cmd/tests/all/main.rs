@@ -29,6 +29,7 @@ mod diagnosis;
 mod distribution;
 mod dual_stack;
 mod embedded;
+mod embedded_firmware;
 #[path = "../../../../control/apiserver/tests/all/es256.rs"]
 mod es256;
 mod etcd;
@@ -60,6 +61,7 @@ mod pod_traffic;
 mod pods;
 mod preload;
 mod privileges;
+mod problem_list;
 mod problems;
 mod production;
 mod proxies;

@@ -243,19 +243,25 @@ async fn a_backup_from_the_middle_of_a_migration_gets_its_outcome_unless_the_dat
     let [plain, whole] =
         ["plain.snap", "whole.snap"].map(|name| vendor.path(name).to_str().unwrap().to_owned());
     server.ok(&["snapshot", "save", &plain]);
+    // A backup with data waits for an update, but not for a first version that has missed its time limit.
+    site.send("PATCH", RELEASE, &json!({"spec": {"readyTimeout": "1s"}})).await.unwrap();
+    site.reaches("Failed", "not ready within").await;
     server.ok(&["snapshot", "save", &whole, "--with-data"]);
     std::fs::write(claim.join("go"), "").unwrap();
     site.reaches("Ready", "version 1").await;
     site.until(&format!("{CORE}/pods"), &|pods| pods["items"] == json!([])).await;
 
-    for (arguments, phase, message) in [
-        (vec![&*plain], "Ready", "version 1"),
+    for (arguments, phase, run) in [
+        (vec![&*plain], "Ready", "Succeeded"),
         (vec![&*whole, "--on-existing-data=replace"], "Failed", "RunInDoubt"),
     ] {
         server.stop();
         server.ok(&[vec!["snapshot", "restore"], arguments].concat());
         server.start().await;
-        Site(server.client().await).reaches(phase, message).await;
+        let has_outcome = |release: &Value| {
+            release["status"]["phase"] == phase && release["status"]["runs"].to_string().contains(run)
+        };
+        Site(server.client().await).until(RELEASE, &has_outcome).await;
         assert_eq!(std::fs::read_to_string(claim.join("log")).unwrap(), "begun\n");
     }
 }

@@ -122,6 +122,44 @@ async fn a_removed_member_stays_out_and_two_lost_servers_are_survived_by_force()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn servers_that_all_have_new_addresses_find_each_other_by_one_and_one_goes_on_with_its_flags() {
+    let mut servers = three().await;
+    write(&servers[0], "before").await;
+    servers.iter_mut().for_each(Machine::kill);
+    let ports = [(); 3].map(|()| crate::cluster::free_port());
+    let url = format!("https://127.0.0.1:{}", ports[0]);
+    for (server, port) in servers.iter_mut().zip(ports) {
+        server.move_to(port);
+        if server.name != "s1" {
+            server.set_arguments(&[
+                "server",
+                "--disable-agent",
+                "--bind-address",
+                "127.0.0.1",
+                "--server",
+                &url,
+            ]);
+        }
+    }
+    let [first, second, third] = &mut servers;
+    tokio::join!(first.start(), second.start(), third.start());
+    for server in &servers {
+        assert!(reads(server, "before").await);
+    }
+    let is_current = |members: String| ports.iter().all(|port| members.contains(&format!(":{port}")));
+    crate::agents::until("the new addresses", &servers[0], || async {
+        is_current(servers[0].ok(&["member", "list"])).then_some(())
+    })
+    .await;
+
+    servers.iter_mut().for_each(Machine::kill);
+    servers[1].add_arguments(&["--force-new-cluster"]);
+    servers[1].start().await;
+    write(&servers[1], "alone").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_at_joining_are_one_line_and_change_nothing() {
     let server = first(&[]).await;
     let other = first(&[]).await;

@@ -93,7 +93,7 @@ async fn stray_entries_and_another_host_name_stop_neither_a_server_nor_an_agent(
     let before = ready(&client, &agent, "web").await;
     for machine in [&mut agent, &mut server] {
         machine.stop();
-        for name in ["tls", "agent", "images", "runtime/containers", "kubelet", "db/wal"] {
+        for name in ["tls", "agent", "images", "runtime/files", "kubelet", "kubelet/journal", "db/wal"] {
             if machine.data_dir().join(name).exists() {
                 add_stray_entries(&machine.data_dir().join(name));
             }

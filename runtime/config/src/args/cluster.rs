@@ -69,6 +69,13 @@ pub struct NodeArgs {
     /// (kernel, but only for node ports and load balancers on a node without Linux pods)
     #[arg(long, value_name = "MODE", default_value = "auto", value_parser = proxy_mode)]
     pub proxy_mode: ProxyMode,
+    /// Lead this node's clients of a Service to a Unix socket of the machine, such as default/firmware=/run/firmware.sock;
+    /// repeat it for several
+    #[arg(long, value_name = "NAMESPACE/NAME=PATH")]
+    pub socket_service: Vec<crate::local_service::LocalService>,
+    /// Answer to HOST.local on the local network, by multicast DNS
+    #[arg(long)]
+    pub mdns: bool,
     /// Maximum number of pods on this node
     #[arg(long, value_name = "COUNT", default_value_t = 250)]
     pub max_pods: u32,
@@ -157,6 +164,9 @@ pub struct ClusterArgs {
     /// Serve the dashboard, a web page that shows the cluster, at /ui on the API's port; users sign in with a token
     #[arg(long)]
     pub ui: bool,
+    /// File with further bearer tokens, such as a device's first one: a line TOKEN,USER,UID,"GROUP,..." for each
+    #[arg(long, value_name = "FILE")]
+    pub token_auth_file: Option<PathBuf>,
     /// Append an audit record of each API request to a file
     #[arg(long, value_name = "FILE")]
     pub audit_log_path: Option<PathBuf>,
@@ -192,7 +202,7 @@ pub struct ClusterArgs {
 #[derive(Args, Debug, Clone)]
 pub struct DevArgs {
     /// Manifests, directories of manifests, kustomizations, charts, projects created by `sampan new`, Spin applications,
-    /// and - for standard input: modules are built, the manifests are applied, and the addresses of their services are printed
+    /// .wasm files, and - for standard input: modules are built, the manifests are applied, and the addresses of their services are printed
     #[arg(value_name = "PATH", value_hint = clap::ValueHint::AnyPath)]
     pub paths: Vec<PathBuf>,
     /// Watch the files; when one changes, build and apply again
@@ -202,7 +212,7 @@ pub struct DevArgs {
     #[arg(long)]
     pub no_logs: bool,
     /// Serve Ingresses, load balancers, node ports and host ports on loopback only, not to other machines
-    #[arg(long, conflicts_with_all = ["node_ip", "bind_address", "load_balancer_range", "kubelet_port"])]
+    #[arg(long, conflicts_with_all = ["mdns", "node_ip", "bind_address", "load_balancer_range", "kubelet_port"])]
     pub loopback_only: bool,
     #[command(flatten)]
     pub session: super::SessionArgs,
@@ -233,7 +243,7 @@ pub struct ReplicationArgs {
     #[arg(long, conflicts_with = "server")]
     pub cluster_init: bool,
     /// Continue alone with this server's copy of the database, after the other servers are lost permanently
-    #[arg(long, conflicts_with_all = ["server", "cluster_init"])]
+    #[arg(long)]
     pub force_new_cluster: bool,
     /// Interval of the leader's heartbeats to the other servers (a number alone: milliseconds); twice as long while
     /// the cluster is idle
@@ -262,6 +272,12 @@ pub struct ServerArgs {
     pub join: JoinArgs,
     #[command(flatten)]
     pub replication: ReplicationArgs,
+    /// A bundle that is installed at the first start, and again after a factory reset
+    #[arg(long, value_name = "FILE", conflicts_with = "server")]
+    pub factory_bundle: Option<PathBuf>,
+    /// The public key that verifies the factory's bundle
+    #[arg(long, value_name = "FILE", default_value = "/etc/sampan/bundle.pub")]
+    pub factory_key: PathBuf,
 }
 
 /// `sampan agent`.

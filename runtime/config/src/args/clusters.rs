@@ -18,6 +18,9 @@ pub struct SessionArgs {
     /// Run in the background, and return when the cluster and the applied workloads are ready; exit with 1 if they are not
     #[arg(long)]
     pub detach: bool,
+    /// Also run Linux images, without root, by rootlesskit and a containerd of the cluster's own; the cluster remembers it
+    #[arg(long)]
+    pub linux: bool,
     /// Add the context sampan-NAME to your kubeconfig ($KUBECONFIG or ~/.kube/config) and select it; it is removed
     /// when the cluster stops
     #[arg(long)]
@@ -32,6 +35,9 @@ pub struct SessionArgs {
     /// This process is the cluster of another `sampan dev`, which has prepared this directory
     #[arg(long, value_name = "DIR", hide = true)]
     pub child_dir: Option<PathBuf>,
+    /// This process runs in the namespaces of another `sampan dev`, which has its sockets in this directory
+    #[arg(long, value_name = "DIR", hide = true)]
+    pub inside: Option<PathBuf>,
 }
 
 /// `sampan cluster`.

@@ -44,3 +44,18 @@ pub struct UninstallArgs {
     #[arg(long)]
     pub purge: bool,
 }
+
+/// `sampan factory-reset`.
+#[derive(Args, Debug, Clone)]
+pub struct FactoryResetArgs {
+    /// Confirm that all objects, the data of all claims, the images, the local snapshots and the keys are deleted
+    #[arg(long)]
+    pub delete_all_data: bool,
+    /// Data directory of a server or agent that is stopped [default: that of the installed service, which is stopped and
+    /// started again]
+    #[arg(short = 'd', long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Its directory of claims [default: that of the installed service, or storage in the data directory]
+    #[arg(long, value_name = "DIR", requires = "data_dir")]
+    pub default_local_storage_path: Option<PathBuf>,
+}

@@ -13,6 +13,7 @@ mod dashboard;
 mod diagnosis;
 #[cfg(test)]
 mod flags;
+mod help;
 mod install;
 mod kubectl;
 mod new;
@@ -36,15 +37,15 @@ pub use cluster::{
 pub use clusters::{ClusterNames, ClustersArgs, ClustersCommand, SessionArgs};
 pub use dashboard::{DashboardArgs, DashboardCommand, DashboardRole};
 pub use diagnosis::{OtlpArgs, SupportBundleArgs};
-pub use install::{InstallArgs, ServiceRole, UninstallArgs};
+pub use install::{FactoryResetArgs, InstallArgs, ServiceRole, UninstallArgs};
 pub use kubectl::{ConnectionArgs, KubectlArgs};
 pub use new::{Language, NewArgs, Template};
 pub use oidc::OidcArgs;
 pub use pods::{LogStorageArg, PodArgs};
 pub use registry::RegistryArgs;
 pub use snapshot::{
-    BucketLookupType, OnExistingData, OnOtherKeys, RestoreDataArgs, S3Args, SaveDataArgs, SnapshotArgs,
-    SnapshotCommand, SnapshotTargetArgs,
+    BucketLookupType, ChecksumType, OnExistingData, OnOtherKeys, RestoreDataArgs, S3Args, SaveDataArgs,
+    SnapshotArgs, SnapshotCommand, SnapshotTargetArgs,
 };
 pub use upgrade::{HealthArgs, UpgradeArgs, UpgradeCommand, UpgradeTrialArgs};
 pub use volume::{VolumeArgs, VolumeCommand};
@@ -95,6 +96,8 @@ pub enum Command {
     Install(InstallArgs),
     /// Remove the service that `sampan install` created, and keep its data.
     Uninstall(UninstallArgs),
+    /// Delete this machine's data and keys, so that it starts as it came from the factory.
+    FactoryReset(FactoryResetArgs),
     /// Replace the binary of this machine's server or agent, and go back to the old one if the new one fails.
     Upgrade(UpgradeArgs),
     /// Checks that this binary can run a server or agent; an upgrade runs this before it stops anything.
@@ -258,7 +261,7 @@ pub fn matches(command: clap::Command, arguments: Vec<OsString>) -> Result<clap:
 
 /// The command as clap knows it, for completions.
 pub fn command() -> clap::Command {
-    Cli::command()
+    Cli::command().mut_subcommand("dev", help::arrange)
 }
 
 /// Shortens clap's error message to the line that says what is wrong.
@@ -273,7 +276,16 @@ fn one_line(error: &clap::Error) -> CommandError {
         lines.next().unwrap_or("the command line is invalid").trim_start_matches("error: ").to_owned();
     // After "the following arguments were not provided:" the next line has the arguments.
     let rest = if first.ends_with(':') { lines.next().map(|line| format!(" {line}")) } else { None };
-    CommandError::new(format!("{first}{}; see 'sampan --help'", rest.unwrap_or_default()))
+    let mut parts = vec![format!("{first}{}", rest.unwrap_or_default())];
+    parts.extend(lines.filter_map(hint));
+    CommandError::new(format!("{}; see 'sampan --help'", parts.join("; ")))
+}
+
+/// The hint in a further line of clap's error message. The advice to pass an unknown option as a value is none.
+fn hint(line: &str) -> Option<String> {
+    let values = line.strip_prefix('[').and_then(|line| line.strip_suffix(']'));
+    let tip = line.strip_prefix("tip: ").filter(|tip| !tip.starts_with("to pass"));
+    values.or(tip).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -291,6 +303,9 @@ mod tests {
             ("sampan server --https-listen-port x", "invalid value 'x'"),
             ("sampan server --cluster-cidr 10.0.0.0/99", "10.0.0.0/99"),
             ("sampan nothing", "nothing"),
+            ("sampan dashbord", "'dashboard'"),
+            ("sampan dev --wacth", "'--watch'"),
+            ("sampan new app --lang pyhton", "a similar value exists: 'python'"),
             ("sampan image import a", "<FILE>"),
             ("sampan dev --write-kubeconfig-mode 999", "octal"),
             ("sampan server --etcd-watch-progress-notify-interval 5s", "--etcd-listen"),

@@ -10,6 +10,7 @@ pub enum Language {
     Rust,
     C,
     Go,
+    #[value(aliases = ["ts", "javascript", "typescript"])]
     Js,
     Python,
 }

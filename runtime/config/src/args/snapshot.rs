@@ -51,6 +51,15 @@ pub enum BucketLookupType {
     Dns,
 }
 
+/// The checksum header of uploads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ChecksumType {
+    /// `x-amz-checksum-sha256`, which buckets with object lock need
+    Sha256,
+    /// No such header
+    None,
+}
+
 /// Options for an S3-compatible bucket.
 #[derive(Args, Debug, Clone, Default, PartialEq, Eq)]
 pub struct S3Args {
@@ -85,6 +94,9 @@ pub struct S3Args {
     /// Allow an S3 service without TLS
     #[arg(long)]
     pub snapshot_s3_insecure: bool,
+    /// Checksum header of uploads: none is for services that refuse it [default: sha256]
+    #[arg(long, value_enum, value_name = "KIND")]
+    pub snapshot_s3_checksum: Option<ChecksumType>,
 }
 
 /// `sampan snapshot`.

@@ -90,6 +90,9 @@ pub struct HealthArgs {
     /// Count the machine as healthy even if it has damaged files that could not be repaired
     #[arg(long)]
     pub ignore_damage: bool,
+    /// Exit with 5 for any other problem too, such as a server that is away or a backup that fails
+    #[arg(long)]
+    pub strict: bool,
     #[command(flatten)]
     pub data: DataDirArgs,
 }

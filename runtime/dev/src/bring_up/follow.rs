@@ -58,8 +58,7 @@ pub(super) struct Follower<'a> {
     applied: &'a [AppliedObject],
     node: &'a NodeAddresses,
     health: &'a Health,
-    /// `None` unless a user reads the output while the cluster runs.
-    relays: Option<&'a mut Relays>,
+    relays: &'a mut Relays,
     /// When the cluster had started.
     started: Timestamp,
     /// The causes that were printed about each object since it was last ready.
@@ -82,7 +81,7 @@ impl<'a> Follower<'a> {
         applied: &'a [AppliedObject],
         node: &'a NodeAddresses,
         health: &'a Health,
-        relays: Option<&'a mut Relays>,
+        relays: &'a mut Relays,
         started: Timestamp,
     ) -> Self {
         Self {
@@ -357,7 +356,7 @@ impl<'a> Follower<'a> {
     ) {
         let mut lines = Vec::new();
         for (service, backends) in services {
-            let ways = reach::access_lines(service, backends, self.node).await;
+            let ways = reach::access_lines(service, backends, self.node, self.relays).await;
             lines.extend(ways.into_iter().map(|way| (text(service, "/metadata/name"), way)));
         }
         let names: Vec<_> = open.iter().map(|seen| seen.target.to_string()).collect();
@@ -378,7 +377,6 @@ impl<'a> Follower<'a> {
             let _ = writeln!(text, "  {name:<width$}  {way}");
         }
         print(&text);
-        self.announce_relays(outcome, services).await;
         for (service, backends) in services {
             for place in reach::from_outside(service, backends, self.node) {
                 print_notice(&format!(
@@ -391,32 +389,13 @@ impl<'a> Follower<'a> {
             .applied
             .iter()
             .any(|applied| applied.target.kind == "Ingress" || applied.target.kind == "Gateway")
-            && let Some(url) = reach::ingress_url(self.node).await
+            && let Some(line) = reach::ingress_line(self.node, self.relays).await
         {
-            let others = if self.node.own.is_loopback() { "" } else { ", also to other machines" };
-            print_notice(&format!("Ingresses are served at {url}{others}"));
-        }
-    }
-
-    /// Prints another address for each one that browsers refuse. It is a notice, because scripts read the first one.
-    async fn announce_relays(&mut self, outcome: Outcome, services: &[(&Value, Vec<PartState>)]) {
-        let Some(relays) = &mut self.relays else { return };
-        let mut targets = Vec::new();
-        for (service, backends) in services {
-            let Some((scheme, target)) = reach::refused_by_browsers(service, backends, self.node).await
-            else {
-                continue;
-            };
-            targets.push(target);
-            let (name, port) = (text(service, "/metadata/name"), target.port());
-            print_notice(&match relays.open(target).await {
-                Some(relay) => format!("browsers refuse port {port}; open {name} at {scheme}://{relay}/"),
-                None => format!("browsers refuse port {port}; give the Service {name} a port such as 8080"),
-            });
+            print_notice(&line);
         }
         // Otherwise a Service may be missing only until its pods are ready.
         if outcome == Outcome::Ready {
-            relays.retain(&targets);
+            self.relays.close_unused();
         }
     }
 }

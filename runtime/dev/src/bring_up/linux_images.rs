@@ -70,7 +70,7 @@ impl LinuxImages {
                     (!is_wasm).then(|| {
                         format!(
                             "warning: {}: image {image} has Linux programs and needs containerd, which this cluster does \
-                             not use; as root, --container-runtime-endpoint names its socket\n",
+                             not use; 'sampan dev --linux' starts one without root, and 'sampan check' says what to install\n",
                             manifest.location
                         )
                     })

@@ -62,6 +62,9 @@ pub(crate) struct BringUp<'a> {
     pub(crate) node: NodeAddresses,
     pub(crate) health: &'a Health,
     pub(crate) linux: Option<LinuxImages>,
+    pub(crate) shared_ports: Option<crate::rootless::SharedPorts>,
+    /// The ports of 127.0.0.1 that Services have had.
+    pub(crate) port_record: sampan_network::LocalPorts,
     pub(crate) progress: &'a watch::Sender<Progress>,
     /// Gets the objects before they are applied, so that no pod of theirs is missed.
     pub(crate) selection: &'a watch::Sender<Selection>,
@@ -79,7 +82,7 @@ impl BringUp<'_> {
     /// after a change of watched files, errors are only printed; the next change is applied again.
     pub(crate) async fn run(mut self, client: kube::Client) -> Result<(), CommandError> {
         let (applier, sources) = (Applier::new(client, MANAGER), self.sources);
-        let mut relays = self.foreground.map(|_| Relays::default());
+        let mut relays = Relays::new(self.shared_ports.take(), self.port_record.clone());
         let mut content = sources.first.clone();
         let mut applied = None;
         if !sources.has_failed {
@@ -93,7 +96,7 @@ impl BringUp<'_> {
         loop {
             if let Some(applied) = &applied {
                 let mut follower =
-                    Follower::new(&applier, applied, &self.node, self.health, relays.as_mut(), self.started);
+                    Follower::new(&applier, applied, &self.node, self.health, &mut relays, self.started);
                 follower.images = known_images(&content);
                 follower.keeps_jobs = sources.watch;
                 tokio::select! {

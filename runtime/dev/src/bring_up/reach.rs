@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use sampan_network::LocalPorts;
-use sampan_network::service::PortName;
+use sampan_network::service::{PortName, Protocol};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use super::browser::REFUSED_PORT;
+use super::browser::{Client, Relays, is_refused};
 use sampan_process::live::text;
 use sampan_readiness::PartState;
 
@@ -36,6 +36,7 @@ pub(crate) struct NodeAddresses {
 /// A port of a service, and the addresses at which it may be served; the best first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Port {
+    name: PortName,
     scheme: Option<&'static str>,
     protocol: String,
     number: u16,
@@ -68,6 +69,7 @@ fn ports(service: &Value, node: &NodeAddresses) -> Vec<Port> {
             None => cluster.chain(outside).map(SocketAddr::from).collect(),
         };
         Some(Port {
+            name,
             scheme: scheme(port, own).filter(|_| protocol == "TCP"),
             protocol: protocol.to_owned(),
             number: own,
@@ -104,6 +106,7 @@ pub(super) async fn access_lines(
     service: &Value,
     backends: &[PartState],
     node: &NodeAddresses,
+    relays: &mut Relays,
 ) -> Vec<String> {
     if text(service, "/spec/type") == "ExternalName" {
         return vec![format!("{} for pods", text(service, "/spec/externalName"))];
@@ -121,7 +124,7 @@ pub(super) async fn access_lines(
     let mut lines = Vec::new();
     for (port, backend) in ports(service, node).iter().zip(backends) {
         if *backend == PartState::Works {
-            lines.push(match first_reachable(port).await {
+            lines.push(match for_this_machine(port, relays).await {
                 Some(place) => port.at(place),
                 None => port.indirect_access(service, &sampan_base::shell::api_client()),
             });
@@ -139,38 +142,38 @@ pub(super) fn from_outside(service: &Value, backends: &[PartState], node: &NodeA
         let addresses =
             balancer.iter().chain(&port.addresses).filter(|place| place.ip() == node.own && is_local(place));
         if *backend == PartState::Works && !node.own.is_loopback() {
-            places.extend(addresses.map(|place| port.at(*place)));
+            let opens = |place: &&SocketAddr| port.scheme.is_none() || !is_refused(place.port());
+            places.extend(addresses.filter(opens).map(|place| port.at(*place)));
         }
     }
     places
 }
 
-/// The URL at which ingresses answer on the node's address.
-pub(super) async fn ingress_url(node: &NodeAddresses) -> Option<String> {
+/// The line with the URL at which ingresses answer.
+pub(super) async fn ingress_line(node: &NodeAddresses, relays: &mut Relays) -> Option<String> {
     let number = std::num::NonZero::new(node.ingress_port)?.get();
     let numbers = [Some(number), (number < 1024).then(|| number + UNPRIVILEGED)];
     let addresses = numbers.into_iter().flatten().map(|number| SocketAddr::new(node.own, number)).collect();
-    let port = Port { scheme: Some("http"), protocol: "TCP".to_owned(), number, addresses };
-    Some(port.at(first_reachable(&port).await?))
+    // No Service has this name.
+    let name = PortName { namespace: String::new(), service: "ingress".to_owned(), port: String::new() };
+    let port = Port { name, scheme: Some("http"), protocol: "TCP".to_owned(), number, addresses };
+    let place = for_this_machine(&port, relays).await?;
+    let others = match (node.own.is_loopback(), place.ip() == node.own) {
+        (true, _) => "",
+        (false, true) => ", also to other machines",
+        (false, false) => "; for the browsers of other machines, pass --ingress-http-port 8080",
+    };
+    Some(format!("Ingresses are served at {}{others}", port.at(place)))
 }
 
-/// The scheme and the address of the service's URL that browsers refuse to open, if it has one.
-pub(super) async fn refused_by_browsers(
-    service: &Value,
-    backends: &[PartState],
-    node: &NodeAddresses,
-) -> Option<(&'static str, SocketAddr)> {
-    let is_refused = |place: &SocketAddr| place.port() == REFUSED_PORT;
-    for (port, backend) in ports(service, node).iter().zip(backends) {
-        if let Some(scheme) = port.scheme
-            && *backend == PartState::Works
-            && port.addresses.iter().any(is_refused)
-            && let Some(place) = first_reachable(port).await.filter(is_refused)
-        {
-            return Some((scheme, place));
-        }
-    }
-    None
+/// The address of a port that this machine's programs can open, and its browsers if it serves HTTP.
+async fn for_this_machine(port: &Port, relays: &mut Relays) -> Option<SocketAddr> {
+    let client = match (port.scheme, port.protocol.as_str()) {
+        (Some(_), _) => Client::Browser,
+        (None, "UDP") => Client::Other(Protocol::Udp),
+        (None, _) => Client::Other(Protocol::Tcp),
+    };
+    relays.address(client, &port.name, first_reachable(port).await?).await
 }
 
 fn dns_name(service: &Value) -> String {
@@ -183,7 +186,7 @@ impl Port {
         let (namespace, name) = (text(service, "/metadata/namespace"), text(service, "/metadata/name"));
         let port = self.number;
         let local = if port < 1024 { port + UNPRIVILEGED } else { port };
-        let local = if local == REFUSED_PORT { 8080 } else { local };
+        let local = if is_refused(local) { 8080 } else { local };
         if self.protocol == "TCP" && service.pointer("/spec/selector").is_some() {
             format!("{client} port-forward -n {namespace} service/{name} {local}:{port}")
         } else {
@@ -321,7 +324,10 @@ mod tests {
             (PartState::Unproven, vec!["its address follows when all workloads are ready".to_owned()]),
             (PartState::Broken(String::new()), vec![]),
         ] {
-            assert_eq!(access_lines(&web(port), &[backend], &localhost()).await, expected);
+            assert_eq!(
+                access_lines(&web(port), &[backend], &localhost(), &mut Relays::default()).await,
+                expected
+            );
         }
     }
 

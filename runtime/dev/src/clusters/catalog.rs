@@ -64,7 +64,8 @@ pub struct Record {
 #[derive(Debug)]
 pub(super) struct ClusterLock {
     pub(super) entry: Entry,
-    _lock: File,
+    /// `None` in the namespaces of `--linux`, where the process outside has it.
+    _lock: Option<File>,
 }
 
 fn root() -> Result<PathBuf, CommandError> {
@@ -88,7 +89,7 @@ pub fn list() -> Result<Vec<(Entry, Record)>, CommandError> {
 }
 
 /// Whether a server runs in a data directory, however it was started.
-pub(crate) fn is_in_use(data_dir: &Path) -> bool {
+pub(super) fn is_in_use(data_dir: &Path) -> bool {
     control::is_running(&Directory::new(data_dir))
 }
 
@@ -132,11 +133,16 @@ impl Entry {
     pub(super) fn claim(&self) -> Result<ClusterLock, CommandError> {
         let name = &self.name;
         match self.try_lock().with_context(|| format!("failed to lock {}", self.directory.display()))? {
-            Some(_lock) => Ok(ClusterLock { entry: self.clone(), _lock }),
+            Some(lock) => Ok(ClusterLock { entry: self.clone(), _lock: Some(lock) }),
             None => Err(CommandError::new(format!(
                 "cluster {name} is already running; 'sampan cluster stop {name}' stops it, and --name starts another"
             ))),
         }
+    }
+
+    /// The right that the process outside this one's namespaces has claimed.
+    pub(super) fn inherit(self) -> ClusterLock {
+        ClusterLock { entry: self, _lock: None }
     }
 
     fn try_lock(&self) -> io::Result<Option<File>> {

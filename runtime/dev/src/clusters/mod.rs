@@ -21,7 +21,7 @@ use sampan_kubelet::paths::{Paths, remove_tree};
 
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::ClusterArgs;
-pub use session::Session;
+pub use session::{Session, has_linux};
 
 /// The environment variable with the default of `--data-dir`.
 const DATA_DIR_VARIABLE: &str = "SAMPAN_DATA_DIR";
@@ -34,7 +34,12 @@ fn explicit_data_dir(args: &ClusterArgs) -> Option<PathBuf> {
 
 /// Removes the data directory of a cluster that does not run, with its Linux pods and its volumes in memory.
 fn remove_data(data_dir: &Path) -> Result<(), CommandError> {
-    sampan_node::linux::installed::remove_pods(data_dir)?;
+    if crate::rootless::is_enabled(data_dir) {
+        // Its pods have ended with its namespaces.
+        crate::rootless::reclaim_files(data_dir)?;
+    } else {
+        sampan_node::linux::installed::remove_pods(data_dir)?;
+    }
     let removed = Paths::new(&data_dir.join("kubelet")).remove_memory().and_then(|()| remove_tree(data_dir));
     removed.with_context(|| format!("failed to remove the cluster's data in {}", data_dir.display()))
 }

@@ -20,6 +20,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
 
+use crate::exit_status::exit_code;
 use crate::sources;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::DevArgs;
@@ -55,12 +56,6 @@ impl Signals {
         })
         .await
     }
-}
-
-/// The exit code that a shell reports for a process: its own, or 128 plus the signal that ended it.
-pub(super) fn exit_code(status: ExitStatus) -> ExitCode {
-    let code = status.code().or(status.signal().map(|signal| 128 + signal));
-    code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
 /// The parent's side.
@@ -160,7 +155,7 @@ impl Parent {
     /// Leaves the terminal's session, and begins to watch the socket.
     pub(super) fn connect() -> io::Result<Self> {
         rustix::process::setsid()?;
-        let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        let Self(socket) = Self::inherit()?;
         let mut watched = socket.try_clone()?;
         std::thread::Builder::new().name("sampan-parent".to_owned()).spawn(move || {
             if watched.read_exact(&mut [0]).is_err() {
@@ -169,6 +164,11 @@ impl Parent {
             }
         })?;
         Ok(Self(socket))
+    }
+
+    /// The socket alone, for reports. In the namespaces of `--linux`, the process outside watches it.
+    pub(super) fn inherit() -> io::Result<Self> {
+        Ok(Self(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?)))
     }
 
     /// Reports that the cluster is ready.

@@ -15,6 +15,7 @@ use super::process::Parent;
 use super::slot::Slot;
 use super::{throwaway, user_kubeconfig};
 use crate::bring_up::Progress;
+use crate::rootless::{self, inside::Inside};
 use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::mode::Mode;
@@ -69,12 +70,30 @@ fn recorded_slots() -> Vec<u8> {
     catalog::list().unwrap_or_default().into_iter().filter_map(|(_, record)| record.slot).collect()
 }
 
+/// Whether the cluster runs Linux images in namespaces, by its option or because it has before.
+pub fn has_linux(args: &SessionArgs, cluster: &ClusterArgs) -> Result<bool, CommandError> {
+    Ok(args.linux || rootless::is_enabled(&data_dir::choose(Mode::Dev, cluster.node.data.data_dir.clone())?))
+}
+
+impl Kind {
+    /// Opens the cluster of a command, if this is its process, and completes `cluster` for it.
+    fn throwaway(args: &SessionArgs, cluster: &mut ClusterArgs) -> Result<Option<Self>, CommandError> {
+        let Some(path) = args.child_dir.as_ref().filter(|_| !args.command.is_empty()) else {
+            return Ok(None);
+        };
+        let directory = throwaway::Directory::open(path.clone());
+        let directory = directory.with_context(|| format!("failed to lock {}", path.display()))?;
+        cluster.node.data.data_dir = Some(path.clone());
+        // Nothing that the pods could save outlives the cluster.
+        cluster.node.pods.shutdown_grace_period = Duration::ZERO;
+        cluster.node.pods.shutdown_grace_period_critical_pods = Duration::ZERO;
+        Ok(Some(Self::Throwaway(directory)))
+    }
+}
+
 impl Named {
-    /// Locks the cluster, and sets its data directory in `cluster`.
-    fn open(args: &SessionArgs, cluster: &mut ClusterArgs) -> Result<Self, CommandError> {
-        let claim = entry(args, cluster)?.claim()?;
-        // The last run may have been killed.
-        claim.remove_context();
+    /// Sets the cluster's data directory in `cluster`.
+    fn open(claim: ClusterLock, args: &SessionArgs, cluster: &mut ClusterArgs) -> Result<Self, CommandError> {
         let Entry { name, directory } = &claim.entry;
         let given = if args.name.is_some() {
             super::explicit_data_dir(cluster)
@@ -104,16 +123,13 @@ impl Session {
     pub fn open(args: &SessionArgs, cluster: &mut ClusterArgs) -> Result<Option<Self>, CommandError> {
         let parent = args.child_dir.as_ref().map(|_| Parent::connect()).transpose();
         let parent = parent.with_context(|| "failed to connect to the parent process".to_owned())?;
-        let (kind, slot) = if let Some(path) = args.child_dir.as_ref().filter(|_| !args.command.is_empty()) {
-            let directory = throwaway::Directory::open(path.clone());
-            let directory = directory.with_context(|| format!("failed to lock {}", path.display()))?;
-            cluster.node.data.data_dir = Some(path.clone());
-            // Nothing that the pods could save outlives the cluster.
-            cluster.node.pods.shutdown_grace_period = Duration::ZERO;
-            cluster.node.pods.shutdown_grace_period_critical_pods = Duration::ZERO;
-            (Kind::Throwaway(directory), Some(Slot::reserve(None, None, &recorded_slots())?))
-        } else if args.name.is_some() || args.detach || args.merge_kubeconfig {
-            let named = Named::open(args, cluster)?;
+        let (kind, slot) = if let Some(kind) = Kind::throwaway(args, cluster)? {
+            (kind, Some(Slot::reserve(None, None, &recorded_slots())?))
+        } else if args.name.is_some() || args.detach || args.merge_kubeconfig || has_linux(args, cluster)? {
+            let claim = entry(args, cluster)?.claim()?;
+            // The last run may have been killed.
+            claim.remove_context();
+            let named = Named::open(claim, args, cluster)?;
             let own = named.claim.entry.record().and_then(|record| record.slot);
             let name = args.name.as_deref().filter(|name| *name != DEFAULT);
             (
@@ -123,10 +139,40 @@ impl Session {
         } else {
             return Ok(None);
         };
+        Ok(Some(Self::new(kind, slot, parent, args, cluster)))
+    }
+
+    /// The same in the namespaces of `--linux`, with what the process outside has reserved.
+    pub fn inherit(
+        inside: &Inside,
+        args: &SessionArgs,
+        cluster: &mut ClusterArgs,
+    ) -> Result<Self, CommandError> {
+        let parent = args.child_dir.as_ref().map(|_| Parent::inherit()).transpose();
+        let parent = parent.with_context(|| "failed to connect to the parent process".to_owned())?;
+        let kind = match Kind::throwaway(args, cluster)? {
+            Some(kind) => kind,
+            None => Kind::Named(Named::open(entry(args, cluster)?.inherit(), args, cluster)?),
+        };
+        Ok(Self::new(kind, inside.slot().map(Slot::inherit), parent, args, cluster))
+    }
+
+    fn new(
+        kind: Kind,
+        slot: Option<Slot>,
+        parent: Option<Parent>,
+        args: &SessionArgs,
+        cluster: &mut ClusterArgs,
+    ) -> Self {
         if let Some(slot) = &slot {
             slot.fill(cluster);
         }
-        Ok(Some(Self { slot, kind, parent, wait: args.wait.unwrap_or(WAIT) }))
+        Self { slot, kind, parent, wait: args.wait.unwrap_or(WAIT) }
+    }
+
+    /// The number from which the cluster's ports follow, unless it has the usual ones.
+    pub fn slot(&self) -> Option<u8> {
+        self.slot.as_ref().map(|slot| slot.number)
     }
 
     /// Adds the cluster to the catalog, before it starts.
@@ -137,10 +183,33 @@ impl Session {
         named.claim.write(&Record {
             data_dir: settings.node.data_dir.clone(),
             owns_data: named.owns_data,
-            slot: self.slot.as_ref().map(|slot| slot.number),
+            slot: self.slot(),
             merged_into: named.merges_kubeconfig.then(|| user_kubeconfig::find(&kubeconfig)).transpose()?,
             kubeconfig,
         })
+    }
+
+    /// Passes each renewed certificate on to the context in the user's kubeconfig, if there is one.
+    pub(crate) fn keep_context_current(
+        &self,
+        components: &mut sampan_process::components::Components,
+        settings: &Settings,
+    ) {
+        const INTERVAL: Duration = Duration::from_secs(60);
+        let Kind::Named(Named { claim, .. }) = &self.kind else { return };
+        let Some(file) = claim.entry.record().and_then(|record| record.merged_into) else { return };
+        let (name, own) = (claim.entry.context(), settings.kubeconfig.clone());
+        components.start("the user's context", Duration::from_secs(10), |shutdown| async move {
+            let mut known = None;
+            while tokio::time::timeout(INTERVAL, shutdown.cancelled()).await.is_err() {
+                let Ok(text) = sampan_util::bounded::read_small_string(&own) else { continue };
+                if known.replace(text.clone()).is_some_and(|before| before != text)
+                    && let Err(error) = user_kubeconfig::renew(&file, &name, &own)
+                {
+                    tracing::warn!("{}", sampan_util::error::chain(&error));
+                }
+            }
+        });
     }
 
     /// Adds the context to the user's kubeconfig if that was requested, once the API is ready. Returns what the user is

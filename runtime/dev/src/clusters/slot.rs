@@ -21,7 +21,8 @@ const FIRST_PORTS: [u16; 3] = [19_000, 19_200, 19_400];
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) number: u8,
-    _reservation: UdpSocket,
+    /// `None` in the namespaces of `--linux`, where the process outside has it.
+    _reservation: Option<UdpSocket>,
 }
 
 impl Slot {
@@ -37,9 +38,14 @@ impl Slot {
 
     fn try_reserve(number: u8) -> Option<Self> {
         let ports = ports(number);
-        let _reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, ports[0])).ok()?;
+        let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, ports[0])).ok()?;
         let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-        ports.into_iter().all(is_free).then_some(Self { number, _reservation })
+        ports.into_iter().all(is_free).then_some(Self { number, _reservation: Some(reservation) })
+    }
+
+    /// The slot that the process outside this one's namespaces has reserved.
+    pub(super) fn inherit(number: u8) -> Self {
+        Self { number, _reservation: None }
     }
 
     /// Sets the options that the user has left out to values that no other cluster has.

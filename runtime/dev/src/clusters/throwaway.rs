@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal};
 use tokio::process::Command;
 
 use super::process::{self, ClusterProcess, Signals, Started};
+use crate::exit_status::exit_code;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::DevArgs;
 
@@ -138,7 +139,7 @@ async fn run_command(command: &mut Command, signals: &mut Signals) -> Result<Exi
     loop {
         let signal = tokio::select! {
             status = child.wait() => {
-                return status.map(process::exit_code).with_context(|| "failed to wait for the command".to_owned());
+                return status.map(exit_code).with_context(|| "failed to wait for the command".to_owned());
             }
             signal = signals.next() => signal,
         };

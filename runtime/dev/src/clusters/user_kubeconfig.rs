@@ -52,6 +52,24 @@ pub(super) fn add(file: &Path, name: &str, own: &Path) -> Result<(), CommandErro
         .with_context(|| format!("failed to add the context {name} to {}", file.display()))
 }
 
+/// Gives the entries that [`add`] has made the present credentials, if they are still there. The selection stays.
+pub(super) fn renew(file: &Path, name: &str, own: &Path) -> Result<(), CommandError> {
+    let own = sampan_config::config_file::load_one(own)?;
+    let renew = |config: &mut Config| {
+        for (list, field) in [("clusters", "cluster"), ("users", "user")] {
+            let entries = config.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
+            let entry =
+                entries.into_iter().find(|entry| entry.get("name").and_then(Value::as_str) == Some(name));
+            if let Some((held, new)) =
+                entry.and_then(|entry| entry.get_mut(field)).zip(own.pointer(&format!("/{list}/0/{field}")))
+            {
+                held.clone_from(new);
+            }
+        }
+    };
+    edit(file, &renew).with_context(|| format!("failed to renew the context {name} in {}", file.display()))
+}
+
 /// Reverts [`add`].
 pub(super) fn remove(file: &Path, name: &str) -> Result<(), CommandError> {
     if !file.exists() {

@@ -1,13 +1,18 @@
 //! The arguments of `sampan dev`: manifests, folders of manifests, charts and kustomizations, and projects and
 //! Spin applications, whose modules are built first. With `--watch` all of these are checked for changes.
 
+mod build_command;
 mod builds;
+mod ignored;
+mod module;
 mod outputs;
 mod project;
+mod remote;
 mod render;
 mod secrets;
 mod spin;
 mod stamps;
+mod workload;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -66,10 +71,12 @@ pub struct Sources {
     input: Option<Arc<str>>,
     /// Whether the objects stay as they are written, for a Release. It runs each hook of a chart at its time.
     is_for_release: bool,
+    /// The socket of the process that reads the paths, if that is another one.
+    remote: Option<PathBuf>,
 }
 
 /// The content of the sources.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Content {
     /// In the order in which they are applied.
     pub manifests: Vec<Manifest>,
@@ -84,7 +91,7 @@ pub struct Content {
 struct Built {
     modules: Vec<Module>,
     to_load: Vec<PathBuf>,
-    /// The objects that run Spin applications.
+    /// The objects that run Spin applications and single modules.
     generated: Vec<Manifest>,
 }
 
@@ -150,7 +157,10 @@ impl Sources {
 
     /// Builds what has changed since the last call, and reads everything; blocks.
     pub(crate) fn read(&self) -> Result<Content, CommandError> {
-        self.read_with(&mut |_| {})
+        match &self.remote {
+            Some(socket) => remote::read(socket),
+            None => self.read_with(&mut |_| {}),
+        }
     }
 
     fn read_with(&self, adjust: &mut dyn FnMut(&mut Loaded)) -> Result<Content, CommandError> {
@@ -254,6 +264,12 @@ impl Sources {
         }
         let mut built = Built::default();
         for (path, project) in self.paths.iter().zip(&projects) {
+            if module::is_module(path) {
+                let (module, objects) = module::read(path)?;
+                built.modules.push(module);
+                built.generated.extend(objects);
+                continue;
+            }
             if let Some(project) = project {
                 built.modules.extend(project.build(builds)?);
             }
@@ -292,6 +308,9 @@ impl Sources {
 
     /// Waits until a file differs from its state at the last reading, also if that has failed.
     pub(crate) async fn changed(&self) {
+        if let Some(socket) = &self.remote {
+            return remote::changed(socket).await;
+        }
         let changed = async {
             while !self.has_changed() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -331,7 +350,7 @@ impl Sources {
         let mut all = Stamps::default();
         for project in self.paths.iter().filter_map(|path| Project::of(path).ok().flatten()) {
             if project.names_its_sources() {
-                all.add(&project.folder, &project.modules());
+                all.add_sources(&project.folder, &project.modules());
             }
         }
         if all != Stamps::default() {
@@ -368,7 +387,7 @@ impl Sources {
             // The built modules do not count as sources.
             let built = project.as_ref().map(Project::modules).unwrap_or_default();
             for source in images.flat_map(|image| &image.sources) {
-                stamps.add(&path.join(source), &built);
+                stamps.add_sources(&path.join(source), &built);
             }
             for module in project.iter().flat_map(Project::given_modules) {
                 stamps.add(&module, &[]);
@@ -462,6 +481,25 @@ mod tests {
         sources.read().unwrap();
         write("package.json", "{\"a\": 1}");
         assert!(sources.has_changed());
+    }
+
+    #[test]
+    fn a_module_runs_without_manifests_or_is_refused_by_its_cause() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("My_Tool.wasm");
+        let read = |text: &str| {
+            std::fs::write(&file, wat::parse_str(text).unwrap()).unwrap();
+            Sources::new(vec![file.clone()], true, Vec::new())
+                .map_err(|error| sampan_util::error::chain(&error))
+        };
+        let content = read(r#"(module (func (export "_start")))"#).unwrap().first;
+        let [job] = content.manifests.as_slice() else { panic!("{content:?}") };
+        assert!(job.location.what.starts_with("Job my-tool-"), "{job:?}");
+        assert_eq!(
+            job.object["spec"]["template"]["spec"]["containers"][0]["image"],
+            content.modules[0].image
+        );
+        assert!(read("(module)").unwrap_err().contains("exports no function _start"));
     }
 
     #[test]

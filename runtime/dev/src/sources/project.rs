@@ -1,11 +1,11 @@
 //! `sampan.yaml`: how the modules of a project are built, and where its manifests are.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use sampan_util::text;
 use serde::Deserialize;
 
+use super::build_command::run_build;
 use super::builds::{BuildKey, Builds};
 use super::stamps::Stamps;
 use sampan_base::error::{CommandError, WithContext};
@@ -45,7 +45,7 @@ pub(super) struct Image {
 }
 
 /// A built module, and the names of its image.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, Deserialize)]
 pub struct Module {
     /// The image's name in the manifests.
     pub name: String,
@@ -111,7 +111,7 @@ impl Project {
         let (directories, files): (Vec<_>, Vec<_>) = paths.partition(|path| path.is_dir());
         let mut stamps = Stamps::default();
         for directory in directories {
-            stamps.add(&directory, &[]);
+            stamps.add_sources(&directory, &[]);
         }
         stamps.remove(manifests.iter().chain(&self.modules()));
         for file in files {
@@ -147,19 +147,6 @@ impl Project {
             .with_context(|| format!("image {name}: its module {} cannot be read", file.display()))?;
         Ok(Module { image: tagged(&name, &digest.hex()), name, file })
     }
-}
-
-/// Runs the shell command that builds an image or a component, with its output on the terminal.
-pub(super) fn run_build(kind: &str, name: &str, command: &str, directory: &Path) -> Result<(), CommandError> {
-    sampan_base::output::print(&format!("{name}: {command}\n"));
-    let failed = || format!("{kind} {name}: '{command}' failed");
-    let status = Command::new("sh")
-        .args(["-c", command])
-        .current_dir(directory)
-        .stdin(Stdio::null())
-        .status()
-        .with_context(failed)?;
-    if status.success() { Ok(()) } else { Err(CommandError::new(failed())) }
 }
 
 /// `app` becomes `app:0123…`, and `registry:5000/app:v1` becomes `registry:5000/app:v1-0123…`.

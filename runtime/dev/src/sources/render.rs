@@ -74,7 +74,7 @@ impl<'a> Template<'a> {
     /// The name of the chart's directory, as far as Helm takes it.
     fn release_name(&self) -> String {
         let directory = self.directory.canonicalize().unwrap_or_default();
-        super::spin::object_name(&directory.file_name().unwrap_or_default().to_string_lossy())
+        super::workload::object_name(&directory.file_name().unwrap_or_default().to_string_lossy())
     }
 
     /// Runs the program, whose errors go to the terminal. `path` is what the user has named.

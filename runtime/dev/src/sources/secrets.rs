@@ -7,14 +7,14 @@ use sampan_process::live::text;
 use serde_json::{Map, Value};
 
 /// The values of a chart's object that differ each time it is rendered, as those of `randAlphaNum` and `genCA` do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct RandomValues {
     identity: [String; 4],
     pub(crate) values: Vec<RandomValue>,
 }
 
 /// One of these values.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct RandomValue {
     /// Its JSON pointer.
     pub(crate) pointer: String,

@@ -2,20 +2,17 @@
 
 use std::path::Path;
 
-use sampan_images::{Digest, SpinBuild, SpinImage, SpinManifest};
+use sampan_images::{SpinBuild, SpinImage, SpinManifest};
 use sampan_manifests::{Location, Manifest};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::build_command::run_build;
 use super::builds::{BuildKey, Builds};
-use super::project::{Module, run_build, tagged};
+use super::project::{Module, tagged};
 use super::stamps::{GENERATED_DIRS, Stamps};
+use super::workload::{self, Workload, object_name};
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::print;
-
-/// The port of the application's container and Service.
-const PORT: u16 = 8080;
-/// The longest name of the objects, so that a Job's suffix fits into a label.
-const MAX_NAME: usize = 50;
 
 /// What a Spin application contributes to the sources.
 pub(super) enum Contribution {
@@ -38,12 +35,8 @@ pub(super) fn build(
     let manifest = SpinManifest::read(file).with_context(|| "the Spin application cannot run".to_owned());
     let Some(own) = own_manifests(path) else {
         let (module, image) = build_image(&manifest?, file, builds)?;
-        let objects = objects(&module, &image, variables).into_iter().map(|object| {
-            let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-            let what = format!("{} {}", text("/kind"), text("/metadata/name"));
-            Manifest { location: Location { file: file.to_owned(), document: None, what }, object }
-        });
-        return Ok(Contribution::Objects(module, objects.collect()));
+        let objects = workload::manifests(&module, workload(&image), variables);
+        return Ok(Contribution::Objects(module, objects));
     };
     let module = manifest.and_then(|manifest| {
         let name = object_name(manifest.name());
@@ -86,7 +79,8 @@ fn names_image(value: &Value, name: &str) -> bool {
 pub(super) fn all_files(file: &Path) -> Stamps {
     let mut stamps = Stamps::default();
     let paths = SpinManifest::read(file).map(|manifest| manifest.paths()).unwrap_or_default();
-    paths.iter().chain([&file.with_file_name(".")]).for_each(|path| stamps.add(path, &[]));
+    paths.iter().for_each(|path| stamps.add(path, &[]));
+    stamps.add_sources(&file.with_file_name("."), &[]);
     stamps
 }
 
@@ -137,66 +131,23 @@ fn build_image(
     Ok((Module { image: tagged(&name, &image.id.hex()), name, file: file.to_owned() }, image))
 }
 
-/// An application's name as one that is valid for an image and a Service.
-pub(super) fn object_name(name: &str) -> String {
-    let name = name.to_ascii_lowercase();
-    let words = name.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let mut words: Vec<_> = words.collect();
-    if !words.first().is_some_and(|word| word.starts_with(char::is_alphabetic)) {
-        words.insert(0, "app");
-    }
-    let name: String = words.join("-").chars().take(MAX_NAME).collect();
-    name.trim_end_matches('-').to_owned()
-}
-
-/// A Deployment, or a Job for a command; a Service if there are routes; a claim if there are stores or databases.
-fn objects(module: &Module, image: &SpinImage, variables: &[(String, String)]) -> Vec<Value> {
-    let (name, labels) = (&module.name, json!({"app": module.name}));
-    let object = |version: &str, kind: &str, name: &str, spec: Value| json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec});
+/// What an application needs of its pod.
+fn workload(image: &SpinImage) -> Workload {
     let application = image.configs.first().and_then(|config| config.application.as_ref());
-    let (mut objects, mut ports, mut volumes, mut mounts) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    if application.is_some_and(|application| !application.routes.is_empty()) {
-        ports.push(json!({"name": "http", "containerPort": PORT}));
-        let spec = json!({"selector": labels, "ports": [{"port": PORT, "targetPort": "http"}]});
-        objects.push(object("v1", "Service", name, spec));
-    }
     let mut permissions = image.configs.iter().filter_map(|config| config.permissions.as_ref());
-    if permissions.any(|may| !may.key_value_stores.is_empty() || !may.sqlite_databases.is_empty()) {
-        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-        objects.push(object("v1", "PersistentVolumeClaim", name, spec));
-        volumes.push(json!({"name": "data", "persistentVolumeClaim": {"claimName": name}}));
-        for part in ["keyvalue", "sqlite"] {
-            mounts.push(json!({"name": "data", "mountPath": format!("/var/lib/{part}"), "subPath": part}));
-        }
+    Workload {
+        keeps_running: application.is_some(),
+        serves_http: application.is_some_and(|application| !application.routes.is_empty()),
+        keeps_data: permissions
+            .any(|may| !may.key_value_stores.is_empty() || !may.sqlite_databases.is_empty()),
     }
-    // The kubelet would expand `$(NAME)` in a value.
-    let env: Vec<_> = variables
-        .iter()
-        .map(|(name, value)| json!({"name": name, "value": value.replace('$', "$$")}))
-        .collect();
-    let container =
-        json!({"name": name, "image": module.image, "ports": ports, "env": env, "volumeMounts": mounts});
-    let restart = if application.is_some() { "Always" } else { "Never" };
-    let pod = json!({"containers": [container], "volumes": volumes, "restartPolicy": restart});
-    let template = json!({"metadata": {"labels": labels}, "spec": pod});
-    objects.push(if application.is_some() {
-        object(
-            "apps/v1",
-            "Deployment",
-            name,
-            json!({"selector": {"matchLabels": labels}, "template": template}),
-        )
-    } else {
-        // A Job's template is immutable, so each one gets a Job of its own.
-        let hash: String = Digest::of(template.to_string().as_bytes()).hex().chars().take(8).collect();
-        object("batch/v1", "Job", &format!("{name}-{hash}"), json!({"backoffLimit": 0, "template": template}))
-    });
-    objects
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
+
+    use serde_json::json;
 
     use super::super::Sources;
     use super::*;
@@ -317,13 +268,5 @@ mod tests {
             built.sort_unstable();
             assert_eq!(built, expected.as_bytes(), "{changed}");
         }
-    }
-
-    #[test]
-    fn any_name_becomes_that_of_a_service() {
-        for (name, expected) in [("Hello_World!", "hello-world"), ("2048", "app-2048"), ("⛵", "app")] {
-            assert_eq!(object_name(name), expected);
-        }
-        assert_eq!(object_name(&"abcd ".repeat(20)).len(), MAX_NAME - 1);
     }
 }

@@ -9,6 +9,8 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
+use super::ignored::{GitIgnore, is_backup};
+
 /// Folders with generated files, which are ignored.
 pub(super) const GENERATED_DIRS: [&str; 4] = ["target", "node_modules", "__pycache__", "venv"];
 
@@ -22,9 +24,18 @@ const MAX_HEAD: u64 = 1 << 20;
 pub(super) struct Stamps(BTreeMap<PathBuf, (Option<SystemTime>, u64)>);
 
 impl Stamps {
-    /// Adds a file, or all files in a folder except hidden files, generated files, and `except`. Files that cannot be
-    /// read are treated as missing.
+    /// Adds a file, or all files in a folder except hidden files, generated files, editors' backups and `except`. Files that
+    /// cannot be read are treated as missing.
     pub(super) fn add(&mut self, path: &Path, except: &[PathBuf]) {
+        self.walk(path, except, None);
+    }
+
+    /// The same without what git ignores in a folder. That is not for manifests: those with secrets are often ignored.
+    pub(super) fn add_sources(&mut self, path: &Path, except: &[PathBuf]) {
+        self.walk(path, except, Some(&GitIgnore::of(path)));
+    }
+
+    fn walk(&mut self, path: &Path, except: &[PathBuf], git: Option<&GitIgnore>) {
         if except.iter().any(|other| plain(other) == plain(path)) {
             return;
         }
@@ -37,10 +48,15 @@ impl Stamps {
             return;
         }
         for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            let name = name.to_string_lossy();
-            if !name.starts_with('.') && !GENERATED_DIRS.contains(&name.as_ref()) {
-                self.add(&entry.path(), except);
+            let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
+            let text = name.to_string_lossy();
+            if text.starts_with('.') || GENERATED_DIRS.contains(&text.as_ref()) || is_backup(&text) {
+                continue;
+            }
+            match git {
+                Some(git) if git.ignores(&name, path.is_dir()) => {}
+                Some(git) if path.is_dir() => self.walk(&path, except, Some(&git.enter(&name))),
+                _ => self.walk(&path, except, None),
             }
         }
     }
@@ -123,5 +139,42 @@ mod tests {
         let seen: Vec<_> =
             stamps.0.keys().map(|path| path.strip_prefix(folder.path()).unwrap().to_owned()).collect();
         assert_eq!(seen, [PathBuf::from("src/a.rs")]);
+    }
+
+    #[test]
+    fn backups_and_what_git_ignores_are_no_sources() {
+        let repository = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let path = repository.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        write(".git/HEAD", "");
+        write(".gitignore", "*.log\r\n/app/dist/\r\nscratch\r\n");
+        write("app/src/.gitignore", "!kept.log\n/generated.js\n");
+        for name in [
+            "a.js",
+            "a.js~",
+            "#a.js#",
+            "4913",
+            "run.log",
+            "dist/a.js",
+            "src/kept.log",
+            "src/generated.js",
+            "src/dist/b.js",
+        ] {
+            write(&format!("app/{name}"), "");
+        }
+        write("scratch/app/a.js", "");
+        let sources = |project: &str| {
+            let (mut stamps, project) = (Stamps::default(), repository.path().join(project));
+            stamps.add_sources(&project, &[]);
+            Vec::from_iter(
+                stamps.files().map(|file| file.strip_prefix(&project).unwrap().display().to_string()),
+            )
+        };
+        assert_eq!(sources("app"), ["a.js", "src/dist/b.js", "src/kept.log"]);
+        assert_eq!(sources("scratch/app"), ["a.js"]);
+        assert_eq!(sources("app/run.log"), [""]);
     }
 }

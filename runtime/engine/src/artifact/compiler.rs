@@ -7,6 +7,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -41,6 +42,14 @@ static RUNNING: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 /// The bytes that this process's compilers hold. They give them up when others need them.
 pub fn memory_of_compilers() -> u64 {
     RUNNING.lock().iter().map(|pid| sampan_resources::anonymous_memory(Some(*pid))).sum()
+}
+
+/// Whether a compiler with a page file has reported progress. One that gives up at once has done no harm.
+static HAS_PAGED: AtomicBool = AtomicBool::new(false);
+
+/// Whether a compiler of this process has worked in a page file since the last call.
+pub fn has_compiler_paged() -> bool {
+    HAS_PAGED.swap(false, Relaxed)
 }
 
 /// A compiler in [`RUNNING`].
@@ -221,7 +230,8 @@ impl CompilerProcess {
                 CompilerError::Spawn { program: self.program.clone(), source: Arc::new(error) }
             })?;
         let _running = RunningGuard::new(&child);
-        let (status, message) = supervise(&mut child, &bytes, stage).await.map_err(CompilerError::io)?;
+        let (status, message) =
+            supervise(&mut child, &bytes, mode, stage).await.map_err(CompilerError::io)?;
         check_exit_status(status, &message, memory)
     }
 
@@ -287,7 +297,12 @@ fn open_verified(path: &Path, digest: &Digest) -> Result<std::fs::File, ModuleEr
 }
 
 /// Sends the module to the compiler, reads its progress and waits for its end.
-async fn supervise(child: &mut Child, bytes: &[u8], stage: &Stage) -> io::Result<(ExitStatus, String)> {
+async fn supervise(
+    child: &mut Child,
+    bytes: &[u8],
+    mode: CompileMode,
+    stage: &Stage,
+) -> io::Result<(ExitStatus, String)> {
     let input = child.stdin.take();
     let output = child.stdout.take();
     let errors = child.stderr.take();
@@ -303,6 +318,7 @@ async fn supervise(child: &mut Child, bytes: &[u8], stage: &Stage) -> io::Result
         while let Ok(Some(line)) = lines.next_line().await {
             if let Some(current) = progress::read(&line) {
                 stage.set(current);
+                HAS_PAGED.fetch_or(mode == CompileMode::Paged, Relaxed);
             }
         }
     };

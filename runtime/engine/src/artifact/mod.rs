@@ -23,7 +23,7 @@ use sampan_images::{Digest, Flavor, ModuleBytes, ModuleSource, durable};
 pub use self::cache::ArtifactCache;
 pub use self::child::{compile_child, compile_child_main};
 pub use self::class::engine_class;
-pub use self::compiler::{Compiler, CompilerProcess, memory_of_compilers};
+pub use self::compiler::{Compiler, CompilerProcess, has_compiler_paged, memory_of_compilers};
 pub use self::cross_compile::{CodeSource, CodeSourceError, CompiledFile, copy_own_code, has_own_code};
 pub use self::error::{ArtifactError, CompilerError, ModuleError};
 #[cfg(test)]

@@ -283,7 +283,8 @@ fn ambiguous(candidates: &[Candidate], platforms: &BTreeSet<String>) -> ImportEr
 /// The error for a container image of another platform.
 pub(super) fn not_wasm(platform: &str) -> ImportError {
     ImportError::unsupported(format!(
-        "the image is a container image for {platform}; this node runs WebAssembly (a wasm artifact, or an image for wasi/wasm)"
+        "the image is a container image for {platform}; this node runs WebAssembly (a wasm artifact, or an image for wasi/wasm); \
+         Linux images need containerd, which 'sampan dev --linux' starts without root ('sampan check' says what to install)"
     ))
 }
 

@@ -18,6 +18,7 @@ use crate::devices::DeviceError;
 use crate::env::build::{Inputs, ProcessSpec};
 use crate::env::{self, EnvError, ReferencedNames};
 use crate::isolated::{self, Purpose};
+use crate::pod::restart::{self, Policy};
 use crate::pod::spec;
 use crate::volumes::error::SubPathError;
 use crate::volumes::{Content, Mounted, MountedVolumes, subpath};
@@ -94,7 +95,14 @@ pub async fn build(
     for message in &built.skipped {
         context.record_event(pod, None, EventType::Warning, "InvalidEnvironmentVariableNames", message);
     }
-    let mounts = mounts(context, request, &built).await?;
+    let runs_to_completion = restart::pod_policy(pod) != Policy::Always;
+    // Only the WebAssembly runtime can limit the size of files.
+    let small_files = if runs_to_completion && image.handler == mixed::WASM {
+        make_small_files(context, request)
+    } else {
+        None
+    };
+    let mounts = mounts(context, request, &built, small_files.as_deref()).await?;
     let relabelled = relabelled(context, request, image, &mounts);
     let memory = context.allocatable.get("memory").map_or(0, |amount| amount.value());
     let mut config = ContainerConfig {
@@ -123,6 +131,9 @@ pub async fn build(
             .and_then(|security| security.read_only_root_filesystem)
             .unwrap_or(false),
         log_path: PathBuf::from(&container.name).join(format!("{attempt}.log")),
+        runs_to_completion,
+        is_log_collected: context.volumes.has_log_collector(),
+        small_files,
         annotations: pod
             .metadata
             .annotations
@@ -142,6 +153,14 @@ pub async fn build(
     };
     context.devices.assign(pod, container, &mut config).await?;
     Ok(config)
+}
+
+/// Creates the container's directory for small files in memory. Without one, they are on the disk.
+fn make_small_files(context: &Context, request: Request<'_>) -> Option<PathBuf> {
+    let directory =
+        context.paths.small_files(spec::uid(request.pod), &request.container.name, request.attempt)?;
+    sampan_util::file::make_private_dir(&directory).ok()?;
+    Some(directory)
 }
 
 /// The paths of the mounts that get a Linux container's SELinux label.
@@ -231,14 +250,20 @@ async fn mounts(
     context: &Context,
     request: Request<'_>,
     built: &ProcessSpec,
+    small_files: Option<&Path>,
 ) -> Result<Vec<Mount>, ConfigError> {
     let mut mounts = Vec::new();
     for (index, wanted) in request.container.volume_mounts.iter().flatten().enumerate() {
         mounts.push(mount(context, request, built, wanted, index).await?);
     }
     create_mount_points(request, &mounts).await?;
-    let message =
-        termination_message::create_file(context, request.pod, (request.container, request.attempt), &mounts);
+    let message = termination_message::create_file(
+        context,
+        request.pod,
+        (request.container, request.attempt),
+        &mounts,
+        small_files,
+    );
     mounts.extend(message.map_err(ConfigError::TerminationMessage)?);
     Ok(mounts)
 }

@@ -16,10 +16,14 @@ use crate::volumes::huge_pages;
 pub async fn container(context: &Context, pod: &Pod, name: &str, record: &Record) {
     remove_record(context, &record.id).await;
     let message = context.paths.termination_message(spec::uid(pod), name, record.attempt);
+    let small_files = context.paths.small_files(spec::uid(pod), name, record.attempt);
     let log = record.log_path.clone();
     let removed = tokio::task::spawn_blocking(move || {
         remove_log(&log);
         std::fs::remove_file(message).ok();
+        if let Some(directory) = small_files {
+            paths::remove_tree(&directory).ok();
+        }
     });
     removed.await.ok();
 }

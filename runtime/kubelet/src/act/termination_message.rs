@@ -2,6 +2,8 @@
 //!
 //! The message's file belongs to one container and is mounted at its `terminationMessagePath`. Where that path
 //! lies in a volume the container writes into the volume, and the file is read there.
+//!
+//! A container with a directory for small files has the file there, in memory. A message moves to the disk when it is read.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -23,6 +25,8 @@ const MESSAGE_BYTES: u64 = 4096;
 /// Instead of a missing message the end of the log is used: at most this many bytes and lines.
 const LOG_BYTES: usize = 2048;
 const LOG_LINES: usize = 80;
+/// The file's name in a directory for small files.
+const IN_MEMORY: &str = "message";
 /// Files' modification times come from a coarse clock that lags behind by up to this.
 const CLOCK_LAG: Duration = Duration::from_millis(10);
 
@@ -42,15 +46,18 @@ pub(super) fn create_file(
     pod: &Pod,
     (container, attempt): (&Container, u32),
     mounts: &[Mount],
+    small_files: Option<&Path>,
 ) -> io::Result<Option<Mount>> {
-    let (path, file) = (
-        message_path(container),
-        context.paths.termination_message(spec::uid(pod), &container.name, attempt),
-    );
+    let path = message_path(container);
+    let volume = innermost_mount(mounts.iter().map(|mount| mount.container_path.as_str()), path);
+    let file = match (small_files, &volume) {
+        (Some(directory), None) => directory.join(IN_MEMORY),
+        _ => context.paths.termination_message(spec::uid(pod), &container.name, attempt),
+    };
     if let Some(parent) = file.parent() {
         fs::create_dir_all(parent)?;
     }
-    match innermost_mount(mounts.iter().map(|mount| mount.container_path.as_str()), path) {
+    match volume {
         Some((volume, _)) => {
             let volume = mounts.iter().find(|mount| mount.container_path == volume);
             match fs::remove_file(&file) {
@@ -91,12 +98,30 @@ pub(super) async fn read(context: &Context, pod: &Pod, status: &ContainerStatus)
     let since = exit.started_at.and_then(|time| time.checked_sub(CLOCK_LAG));
     // The file may lead into a volume that hangs. All runs of the container have their files in this directory.
     let directory = file.parent().unwrap_or(&file).to_owned();
+    let small_files = context.paths.small_files(spec::uid(pod), &status.name, status.attempt);
     let read = move || {
-        let said = tail(&file, inside.as_deref(), since).unwrap_or_default();
+        let in_memory = small_files.and_then(|directory| tail(&directory.join(IN_MEMORY), None, None).ok());
+        let said = match in_memory {
+            Some(said) => keep(said, &file),
+            None => tail(&file, inside.as_deref(), since).unwrap_or_default(),
+        };
         let said = String::from_utf8_lossy(&said).into_owned();
         if said.is_empty() && from_log { cri_log::last_lines(&log, LOG_LINES, LOG_BYTES) } else { said }
     };
     joined(&exit.message, isolated::run(Purpose::Inspect, &directory, read).await.unwrap_or_default())
+}
+
+/// Copies a message from memory to its file on the disk. The memory is freed when the pod ends, and a node that has missed
+/// events reads all messages again.
+fn keep(message: Vec<u8>, file: &Path) -> Vec<u8> {
+    if !message.is_empty() && !file.exists() {
+        let kept =
+            fs::create_dir_all(sampan_util::file::parent(file)).and_then(|()| fs::write(file, &message));
+        if let Err(error) = kept {
+            tracing::debug!(path = %file.display(), %error, "failed to keep a termination message");
+        }
+    }
+    message
 }
 
 fn joined(runtime: &str, own: String) -> String {

@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
-use sampan_archive::{Encoder, Record, Sink as _};
+use sampan_archive::{Encoder, Record, Revisions, Sink as _};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -19,8 +19,8 @@ use crate::isolated::{self, Purpose};
 
 /// The bytes of a piece of the response. One waits while the next is made.
 const PIECE: usize = 128 << 10;
-/// How long the client may take for a piece.
-const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the client may take for a piece. It reads none while it uploads a part over a slow link.
+const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The call [`sampan_volumes::data::ARCHIVE`]
 pub(super) async fn serve(State(this): State<Arc<ClaimData>>, uri: Uri) -> Response {
@@ -33,7 +33,7 @@ pub(super) async fn serve(State(this): State<Arc<ClaimData>>, uri: Uri) -> Respo
         Err(error) => return (StatusCode::CONFLICT, error.to_string()).into_response(),
     };
     let (sender, pieces) = mpsc::channel(1);
-    match spawn(move || this.export(&directory, &sender)) {
+    match spawn(move || this.export(&directory, &uri, &sender)) {
         Ok(()) => Body::from_stream(ReceiverStream::new(pieces).map(io::Result::Ok)).into_response(),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
     }
@@ -57,16 +57,18 @@ impl ClaimData {
         }
     }
 
-    fn export(&self, directory: &Path, sender: &mpsc::Sender<Bytes>) {
+    fn export(&self, directory: &Path, uri: &Uri, sender: &mpsc::Sender<Bytes>) {
         let mut encoder = Encoder(BufWriter::with_capacity(PIECE, Pipe(sender)));
         let size = sampan_archive::measure(directory);
         let work = self.work();
         let sent = self.check_data_cap(size.bytes).and_then(|()| {
-            self.capture(
-                directory,
-                Some((&work, self.reserve())),
-                &mut WithinCap { this: self, encoder: &mut encoder },
-            )
+            let work = Some((work.as_path(), self.reserve()));
+            let mut sink = WithinCap { this: self, encoder: &mut encoder };
+            // A server before version 0.7 cannot read revisions.
+            match parameter(uri, sampan_volumes::data::REVISIONS).as_str() {
+                "true" => self.capture(directory, work, &mut Revisions::new(sink)),
+                _ => self.capture(directory, work, &mut sink),
+            }
         });
         // If these fail, the client is gone.
         if let Err(error) = sent {

@@ -4,6 +4,7 @@
 //! A task may take minutes, and its disk may hang. So it has a thread of its own, and its caller asks again.
 
 mod export;
+pub(crate) mod kept;
 mod tasks;
 mod upload;
 

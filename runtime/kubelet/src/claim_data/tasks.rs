@@ -2,6 +2,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
 use sampan_archive::{Capture, Report, Sink, Size, Staging, has_entries};
@@ -9,12 +11,32 @@ use sampan_util::file;
 use sampan_volumes::data::{self, Outcome, PodName, Task};
 
 use super::ClaimData;
+use crate::manager::Slot;
 use crate::paths::remove_tree;
 use crate::pod::spec;
 use crate::volumes::empty_dir;
 
 /// A copy of at most so many bytes may use the disk's reserve.
 const SMALL: u64 = 1 << 20;
+
+/// Keeps the failed probes of held pods from counting, until it is dropped.
+struct ProbePause(Vec<Arc<Slot>>);
+
+impl ProbePause {
+    /// A hold that lasts longer is stuck.
+    const LIMIT: Duration = Duration::from_secs(600);
+
+    fn begin(slots: Vec<Arc<Slot>>) -> Self {
+        slots.iter().for_each(|slot| *slot.held_until.lock() = Some(Instant::now() + Self::LIMIT));
+        Self(slots)
+    }
+}
+
+impl Drop for ProbePause {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|slot| *slot.held_until.lock() = Some(Instant::now()));
+    }
+}
 
 impl ClaimData {
     pub(super) fn run(&self, task: &Task) -> io::Result<Outcome> {
@@ -32,7 +54,8 @@ impl ClaimData {
                     runs.save();
                 }
                 let place = self.beside(data::COPIES, copy, &directory)?;
-                self.begin_upload(copy, place, Size { entries: *entries, bytes: *bytes })
+                let begun = self.begin_upload(copy, place, Size { entries: *entries, bytes: *bytes });
+                begun.map_err(|error| self.with_obstacles(error))
             }
             Task::FinishUpload { copy } => self.finish_upload(copy),
             Task::Close { copy, path } => self.close(copy, &self.place(path)?),
@@ -43,6 +66,7 @@ impl ClaimData {
                 self.drop_upload(copy);
                 self.discard(copy)
             }
+            Task::Remove { path } => self.remove(path),
             Task::Recreate { path } => {
                 let directory = self.place(path)?;
                 if has_entries(&directory)? {
@@ -90,7 +114,8 @@ impl ClaimData {
         }
         // A release that adds next to nothing may be the repair for a full disk.
         let is_small = total.on_disk() <= SMALL;
-        sampan_archive::check_room(storage, total, if is_small { 0 } else { self.reserve() })?;
+        let checked = sampan_archive::check_room(storage, total, if is_small { 0 } else { self.reserve() });
+        checked.map_err(|error| self.with_obstacles(error))?;
         Ok(Outcome::Done)
     }
 
@@ -102,7 +127,16 @@ impl ClaimData {
         sink: &mut dyn Sink,
     ) -> io::Result<Report> {
         let real = directory.canonicalize()?;
-        let hold = || self.manager.context().config.runtime.hold_writes(&real);
+        let hold = || {
+            let runtime = &self.manager.context().config.runtime;
+            let pods: Vec<String> = self.users(directory).into_iter().map(|pod| pod.uid).collect();
+            let probes = ProbePause::begin(
+                self.manager.all().into_iter().filter(|slot| pods.contains(&slot.uid)).collect(),
+            );
+            let writes = runtime.hold_writes(&real)?;
+            // These end in this order.
+            Ok(Box::new((runtime.freeze(&pods), writes, probes)) as sampan_archive::Hold)
+        };
         Capture { directory: &real, only: &[], work, hold: &hold }.run(sink)
     }
 
@@ -122,7 +156,7 @@ impl ClaimData {
         let copied = self.capture(directory, None, &mut staging);
         let users = self.users(directory);
         if copied.as_ref().is_ok_and(|report| !report.is_consistent) && !users.is_empty() {
-            // A Linux container keeps writing. A database could not use such a copy.
+            // A Linux container could not be frozen for long enough. A database could not use such a copy.
             self.claims().close(directory);
             return Ok(Outcome::Busy(users));
         }
@@ -192,7 +226,7 @@ impl ClaimData {
     }
 
     /// The pods that have mounted a directory, and have not ended.
-    fn users(&self, directory: &Path) -> Vec<PodName> {
+    pub(super) fn users(&self, directory: &Path) -> Vec<PodName> {
         let mut users = Vec::new();
         for slot in self.manager.all() {
             let is_open =

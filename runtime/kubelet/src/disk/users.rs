@@ -176,6 +176,12 @@ fn walk(mut directories: BTreeMap<PathBuf, Directory>, data: &Path, storage: &Pa
             directories.entry(path.clone()).or_default().name = format!("claim {namespace}/{claim}");
         }
     }
+    for (name, directory) in [
+        ("copies of claims", sampan_volumes::data::COPIES),
+        ("replaced data of claims", sampan_volumes::data::REPLACED),
+    ] {
+        directories.entry(storage.join(directory)).or_default().name = name.to_owned();
+    }
     let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
     let user = |(path, mut directory): (PathBuf, Directory)| {
         let taken = usage::disk_usage(&path);

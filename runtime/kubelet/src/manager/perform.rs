@@ -133,10 +133,9 @@ impl Manager {
         if !outcome.outdated.is_empty() {
             self.handle_event(&slot, Event::SubPathsChanged { containers: outcome.outdated });
         }
-        let event = if outcome.errors.is_empty() {
-            Event::VolumesMounted { resync_at: outcome.resync_at }
-        } else {
-            Event::VolumesFailed
+        let event = match outcome.errors.first() {
+            None => Event::VolumesMounted { resync_at: outcome.resync_at },
+            Some(error) => Event::VolumesFailed(sampan_util::error::chain(error)),
         };
         self.handle_event(&slot, event);
     }

@@ -66,7 +66,12 @@ impl Manager {
         let Some((_, found)) = spec::container(&pod, &container) else { return };
         let target = probe::Target { pod: &pod, container: found, id: &id, address };
         let begun = Instant::now();
-        let result = probe::run(&self.context, target, due).await;
+        // A container that a backup holds cannot respond, and must not be restarted for it.
+        let was_held = || slot.held_until.lock().is_some_and(|until| until >= begun);
+        let result =
+            if was_held() { ProbeOutcome::Unknown } else { probe::run(&self.context, target, due).await };
+        let result =
+            if result == ProbeOutcome::Failure && was_held() { ProbeOutcome::Unknown } else { result };
         drop(permit);
         if due.counts || result == ProbeOutcome::Success {
             slot.counters.record_probe(&container, due.kind, result, begun.elapsed());

@@ -26,9 +26,7 @@ pub struct PodReadiness {
     pub name: String,
     /// Whether it is ready, whatever problems its programs report.
     pub is_ready: bool,
-    /// The problems that its programs report.
-    pub problem: Option<String>,
-    /// Whether one of them is with its own settings.
+    /// Whether one of these is with its own settings.
     pub has_invalid_settings: bool,
     /// Whether the node has rejected or evicted it.
     pub has_failed: bool,
@@ -56,6 +54,38 @@ impl Readiness {
     pub fn pods(&self) -> Option<Vec<PodReadiness>> {
         let manager = self.manager.upgrade().filter(|manager| manager.mirrors().is_some())?;
         Some(manager.all().iter().filter_map(|slot| describe(slot)).collect())
+    }
+
+    /// The node's conditions as they were last observed, whether or not a server has them.
+    #[must_use]
+    pub fn conditions(&self) -> Vec<k8s_openapi::api::core::v1::NodeCondition> {
+        self.manager
+            .upgrade()
+            .map(|manager| manager.context().node.read().conditions.clone())
+            .unwrap_or_default()
+    }
+
+    /// Calls `visit` with the metadata of each pod, and with the status that this process has seen.
+    pub fn visit_pods(&self, visit: &mut dyn FnMut(&serde_json::Value)) {
+        let Some(manager) = self.manager.upgrade() else { return };
+        for slot in manager.all() {
+            let inner = slot.inner.lock();
+            if inner.state.gone {
+                continue;
+            }
+            // Of an earlier process's status, only a pod's end still holds.
+            let ended =
+                inner.pod.status.as_ref().filter(|_| spec::is_terminal(spec::reported_phase(&inner.pod)));
+            let object = serde_json::json!({
+                "apiVersion": "v1",
+                "kind": "Pod",
+                "metadata": inner.pod.metadata,
+                "spec": {"nodeName": manager.context().config.node_name},
+                "status": inner.reported.as_ref().or(ended),
+            });
+            drop(inner);
+            visit(&object);
+        }
     }
 
     /// Takes and releases the lock of each pod, and so never returns if one is deadlocked.
@@ -88,13 +118,11 @@ fn describe(slot: &Slot) -> Option<PodReadiness> {
         return None;
     }
     let observed = serde_json::json!({"status": own});
-    let problem = sampan_readiness::problem(&observed);
     let has_invalid_settings = sampan_readiness::has_invalid_settings(&observed);
     Some(PodReadiness {
         uid: spec::uid(pod).to_owned(),
         name: format!("{}/{}", spec::namespace(pod), spec::name(pod)),
         is_ready: !spec::is_terminal(phase) && sampan_readiness::runtime_readiness(&observed).is_ready(),
-        problem,
         has_invalid_settings,
         has_failed: spec::is_terminal(phase),
     })

@@ -24,6 +24,8 @@ pub struct Slot {
     pub uid: String,
     /// Its metrics.
     pub(crate) counters: PodCounters,
+    /// Until when a backup holds or has held its containers.
+    pub(crate) held_until: Mutex<Option<std::time::Instant>>,
     pub(super) inner: Mutex<Inner>,
 }
 
@@ -160,6 +162,7 @@ impl Slots {
     pub(super) fn insert(&self, pod: Arc<Pod>, state: PodState) -> Arc<Slot> {
         let key = (spec::namespace(&pod).to_owned(), spec::name(&pod).to_owned());
         let slot = Arc::new(Slot {
+            held_until: Mutex::default(),
             uid: spec::uid(&pod).to_owned(),
             counters: PodCounters::default(),
             inner: Mutex::new(Inner {

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::conditions::{self, Observation};
+use super::thrashing::{Sample, Thrashing};
 use super::{describe, extended};
 use crate::context::Context;
 use crate::disk::DiskState;
@@ -39,6 +40,7 @@ pub struct NodeController {
     nodes: Api<Node>,
     /// The kubelet port, which follows the addresses in the status.
     listener: Option<Mutex<Listener>>,
+    thrashing: Mutex<Thrashing>,
 }
 
 impl std::fmt::Debug for NodeController {
@@ -52,7 +54,7 @@ impl NodeController {
     pub fn new(context: Arc<Context>, server: axum::Router) -> Self {
         let listener = Listener::new(&context.config, server).map(Mutex::new);
         let nodes = Api::all(context.config.client.clone());
-        Self { context, nodes, listener }
+        Self { context, nodes, listener, thrashing: Mutex::default() }
     }
 
     /// Registers the node; retries until it succeeds or until `shutdown`.
@@ -173,6 +175,8 @@ impl NodeController {
         loop {
             self.context.config.network.detect_node_addresses();
             let status = self.status(&known, false).await;
+            known = status.conditions.clone().unwrap_or_default();
+            self.context.node.write().conditions.clone_from(&known);
             let mut wanted = to_json(&status);
             extended::report(&self.context, &mut wanted);
             // A server that cannot store the status keeps each version of it in memory.
@@ -182,7 +186,6 @@ impl NodeController {
                 match self.write(&wanted).await {
                     Ok(()) => {
                         written = Some(Instant::now());
-                        known = status.conditions.unwrap_or_default();
                         held = wanted;
                         retry = RETRY;
                         if let Some(ready) = ready.take() {
@@ -286,6 +289,8 @@ impl NodeController {
         let damage = config.damage.as_ref().map(|findings| findings()).unwrap_or_default();
         observed.splice(0..0, conditions::data_damaged(&damage));
         observed.splice(0..0, conditions::unset_clock(Timestamp::now()));
+        let sample = Sample::take(config.has_compiler_paged.is_some_and(|has_paged| has_paged()));
+        observed.splice(0..0, self.thrashing.lock().observe(sample));
         if self.context.runs.follow_clock() {
             crate::act::run::save(&self.context.runs).await;
         }

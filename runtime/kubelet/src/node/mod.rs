@@ -11,6 +11,7 @@ pub(crate) mod extended;
 pub mod lease;
 pub mod machine;
 pub mod reserved;
+mod thrashing;
 
 pub use controller::NodeController;
 pub(crate) use controller::reconnected;

@@ -27,6 +27,8 @@ pub struct NodeView {
     pub disk: DiskState,
     /// Under disk pressure: a sentence that names the disk's largest users.
     pub disk_users: Option<String>,
+    /// Its conditions as they were last observed.
+    pub conditions: Vec<k8s_openapi::api::core::v1::NodeCondition>,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
     /// Its taints.

@@ -84,7 +84,8 @@ fn ready_to_start(state: &PodState) -> Condition<'static> {
     if mounted && matches!(state.sandbox, Sandbox::Ready(_)) {
         Condition::yes(TYPE)
     } else {
-        Condition::no(TYPE, "", "")
+        // Kubernetes tells this only in an event, which expires.
+        Condition::no(TYPE, "", if mounted { "" } else { &state.volumes.failure })
     }
 }
 

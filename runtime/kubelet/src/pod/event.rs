@@ -72,8 +72,8 @@ pub enum Event {
         /// The containers' names.
         containers: BTreeSet<String>,
     },
-    /// The volumes could not be set up.
-    VolumesFailed,
+    /// The volumes could not be set up, for this reason.
+    VolumesFailed(String),
     /// The volumes were removed.
     VolumesReleased,
     /// The sandbox was created.
@@ -147,6 +147,7 @@ impl PodState {
             Event::VolumesMounted { resync_at } => {
                 self.volumes.stage = VolumeStage::Mounted;
                 self.volumes.delay = Duration::ZERO;
+                self.volumes.failure = String::new();
                 self.volumes.resync_at = resync_at;
             }
             Event::SubPathsChanged { containers } => {
@@ -154,7 +155,7 @@ impl PodState {
                     self.container_mut(&name).outdated = Some(now);
                 }
             }
-            Event::VolumesFailed => self.volumes_failed(now),
+            Event::VolumesFailed(why) => self.volumes_failed(why, now),
             Event::VolumesReleased => self.volumes.stage = VolumeStage::Released,
             Event::SandboxCreated(facts) => {
                 self.sandboxes_made = self.sandboxes_made.max(facts.attempt.saturating_add(1));
@@ -214,8 +215,9 @@ impl PodState {
         }
     }
 
-    fn volumes_failed(&mut self, now: Timestamp) {
+    fn volumes_failed(&mut self, why: String, now: Timestamp) {
         let volumes = &mut self.volumes;
+        volumes.failure = why;
         volumes.delay = if volumes.delay.is_zero() {
             MOUNT_DELAY
         } else {

@@ -337,10 +337,10 @@ fn a_container_that_cannot_run_is_paced_like_one_that_crashes() {
 fn volumes_that_fail_are_tried_again_with_growing_pauses() {
     let mut pod = Driven::new(json!({ "containers": [{ "name": "a" }] }));
     pod.plan();
-    assert_eq!(pod.event(Event::VolumesFailed), NOTHING);
+    assert_eq!(pod.event(Event::VolumesFailed(String::new())), NOTHING);
     pod.now = 1;
     assert_eq!(pod.plan(), ["mount"]);
-    pod.event(Event::VolumesFailed);
+    pod.event(Event::VolumesFailed(String::new()));
     assert_eq!(pod.wake(), Some(2));
     assert_eq!(pod.event(Event::ReferencesChanged), ["mount"], "a change is not waited for");
 }
@@ -354,7 +354,7 @@ fn what_volumes_show_is_brought_up_to_date() {
     assert_eq!(pod.wake(), Some(50));
     pod.now = 50;
     assert_eq!(pod.plan(), ["sync"], "a token that runs out is renewed");
-    assert_eq!(pod.event(Event::VolumesFailed), NOTHING, "a failed update stops nothing");
+    assert_eq!(pod.event(Event::VolumesFailed(String::new())), NOTHING, "a failed update stops nothing");
     assert_eq!(pod.wake(), Some(50), "and is tried again soon");
 }
 

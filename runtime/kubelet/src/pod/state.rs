@@ -314,6 +314,8 @@ pub struct Volumes {
     pub stage: VolumeStage,
     /// The pause before the next try to set them up.
     pub delay: Duration,
+    /// Why the last try has failed; empty if it has not.
+    pub failure: String,
     /// Whether a config map or secret in them has changed.
     pub stale: bool,
     /// When the first token in them expires.

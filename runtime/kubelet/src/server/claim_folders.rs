@@ -15,9 +15,13 @@ use crate::manager::Manager;
 pub(super) async fn list(State(manager): State<Arc<Manager>>, uri: Uri) -> Response {
     let directories = manager.context().volumes.claims().directories().clone();
     let root = &manager.context().config.storage_dir;
+    let context = Arc::clone(manager.context());
     let listed = isolated::run(Purpose::Measure, root, move || {
         let mut found = directories.list()?;
-        if uri.query() == Some(sampan_volumes::directory::WITH_COPIES) {
+        let options: Vec<&str> = uri.query().unwrap_or_default().split('&').collect();
+        if options.contains(&sampan_volumes::directory::WITH_KEPT) {
+            found.extend(crate::claim_data::kept::list(&context));
+        } else if options.contains(&sampan_volumes::directory::WITH_COPIES) {
             found.extend(directories.list_copies());
         }
         Ok(serde_json::to_vec(&found)?)

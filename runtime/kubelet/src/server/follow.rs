@@ -67,7 +67,8 @@ type Sender = mpsc::Sender<std::io::Result<Bytes>>;
 
 async fn run(subject: LogSource, options: LogOptions, sender: Sender) -> std::io::Result<()> {
     let follow = options.follow;
-    let mut reader = Reader::new(subject.path.clone(), options);
+    let elsewhere = subject.runtime.flush_log(&subject.id).await;
+    let mut reader = Reader::new(elsewhere.unwrap_or_else(|| subject.path.clone()), options);
     loop {
         // Checked before reading, so that the last lines before the container's end are read too.
         let alive = follow && subject.is_alive();

@@ -240,7 +240,7 @@ fn first_use(record: &Path) -> Option<std::time::SystemTime> {
     record.metadata().and_then(|file| file.modified()).ok()
 }
 
-fn describe(path: &Path) -> Option<Directory> {
+pub(crate) fn describe(path: &Path) -> Option<Directory> {
     let modified = path.metadata().ok().filter(std::fs::Metadata::is_dir)?.mtime();
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten().take(MAX_ENTRIES);
     let newest =
@@ -250,6 +250,7 @@ fn describe(path: &Path) -> Option<Directory> {
         modified: newest.unwrap_or(modified),
         is_empty: newest.is_none(),
         role: Role::Volume,
+        bytes: None,
     })
 }
 

@@ -1,11 +1,12 @@
 //! Sets up and updates all volumes of a pod.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ProjectedVolumeSource, Volume};
+use parking_lot::Mutex;
 
 use super::claims::{ClaimVolume, Claims, NodeLabels};
 use super::error::{PathError, PayloadError, SetUpError, VolumeError};
@@ -72,6 +73,8 @@ pub struct Volumes {
     tokens: Tokens,
     claims: Claims,
     allocatable: Amounts,
+    /// The UIDs of the pods that mount the directory of all pods' logs.
+    log_collectors: Mutex<BTreeSet<String>>,
 }
 
 impl Volumes {
@@ -82,7 +85,12 @@ impl Volumes {
         (tokens, claims): (Tokens, Claims),
         allocatable: Amounts,
     ) -> Self {
-        Self { paths, objects, tokens, claims, allocatable }
+        Self { paths, objects, tokens, claims, allocatable, log_collectors: Mutex::default() }
+    }
+
+    /// Whether a pod mounts the directory of all pods' logs. Some collectors never list that, but find pods in the API.
+    pub fn has_log_collector(&self) -> bool {
+        !self.log_collectors.lock().is_empty()
     }
 
     /// The folders of the claims of the node's pods.
@@ -131,6 +139,7 @@ impl Volumes {
     /// Removes the pod's volumes.
     pub async fn release(&self, uid: &str) -> std::io::Result<()> {
         self.tokens.forget(uid);
+        self.log_collectors.lock().remove(uid);
         self.claims.forget(uid);
         let (paths, uid) = (self.paths.clone(), uid.to_owned());
         tokio::task::spawn_blocking(move || {
@@ -165,10 +174,17 @@ impl Volumes {
         }
         if let Some(source) = &volume.host_path {
             let (path, type_) = (source.path.clone(), source.type_.clone().unwrap_or_default());
+            let logs = self.paths.logs();
             let checked = isolated::run(Purpose::Inspect, source.path.as_ref(), move || {
-                host_path::check(&path, &type_)
+                host_path::check(&path, &type_).map(|()| mounts_logs(path.as_ref(), &logs))
             });
-            checked.await.map_err(PathError::Unresponsive)??;
+            if checked.await.map_err(PathError::Unresponsive)?? {
+                let is_new = self.log_collectors.lock().insert(spec::uid(pod).to_owned());
+                if is_new {
+                    // A runtime that sees the directory listed gives earlier logs their files.
+                    drop(std::fs::read_dir(self.paths.logs()).map(Iterator::count));
+                }
+            }
             return Ok((VolumeSetUp::HostPath { path: source.path.clone().into() }, None));
         }
         if volume.image.is_some() {
@@ -246,6 +262,11 @@ impl Volumes {
         }
         Ok((payload, due))
     }
+}
+
+/// Whether a path of the host contains the directory of logs. Blocking.
+fn mounts_logs(path: &Path, logs: &Path) -> bool {
+    path.canonicalize().is_ok_and(|path| logs.canonicalize().is_ok_and(|logs| logs.starts_with(path)))
 }
 
 fn config_map(

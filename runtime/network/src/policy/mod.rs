@@ -71,6 +71,8 @@ struct Inner {
     node_addresses: OnceLock<watch::Receiver<Vec<IpAddr>>>,
     /// The ports at which the machine serves ingresses.
     ingress_ports: RwLock<Vec<u16>>,
+    /// The listeners of the machine's programs that serve services.
+    local_services: RwLock<Vec<SocketAddr>>,
     /// Maps the pods' addresses to the loopback addresses that stand for them on some machines, and back.
     stand_in: StandIn,
     /// `None` while there is no policy.
@@ -107,6 +109,7 @@ impl Policies {
             addresses,
             node_addresses: OnceLock::new(),
             ingress_ports: RwLock::default(),
+            local_services: RwLock::default(),
             table: RwLock::new(None),
             version: watch::Sender::new(0),
             known: watch::Sender::new(false),
@@ -123,6 +126,11 @@ impl Policies {
     /// to the ports of other machines.
     pub fn set_ingress_ports(&self, ports: Vec<u16>) {
         *self.0.ingress_ports.write() = ports;
+    }
+
+    /// Names a listener of this machine that serves a service. Egress rules apply to it as to an address outside.
+    pub(crate) fn add_local_service(&self, listener: SocketAddr) {
+        self.0.local_services.write().push(listener);
     }
 
     /// Watches only those pods of other nodes that can matter to a policy. A change of the policies then takes a request
@@ -382,6 +390,9 @@ impl Inner {
         protocol: Protocol,
     ) -> (ConnectionEnd<'t>, u16) {
         let to = SocketAddr::new(to.ip().to_canonical(), to.port());
+        if protocol == Protocol::Tcp && self.local_services.read().contains(&to) {
+            return (ConnectionEnd::Outside(to.ip()), to.port());
+        }
         if self.addresses.borrow().contains(&to.ip()) {
             if let Some((pod, port)) = table.behind_host_port(&self.node, to, protocol) {
                 return (ConnectionEnd::Pod(pod), port);

@@ -59,8 +59,15 @@ impl PortSpace {
             open.create()?;
             Ok(open)
         });
-        if let Err(error) = &opened {
-            tracing::warn!(%ranges, %error, "failed to create an nftables table: these addresses share their ports with the machine's other programs");
+        match &opened {
+            Ok(_) => {}
+            // The kernel rewrites no ports in a user namespace, whose network has no other programs anyway.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                tracing::info!(%ranges, %error, "these addresses have no ports of their own");
+            }
+            Err(error) => {
+                tracing::warn!(%ranges, %error, "failed to create an nftables table: these addresses share their ports with the machine's other programs");
+            }
         }
         Self(Arc::new(Mutex::new(opened.ok())))
     }

@@ -218,6 +218,12 @@ impl Proxy {
         Ok(Self(inner))
     }
 
+    /// Leads this node's clients of a service to a listener of the machine, whatever endpoints the service has.
+    pub fn serve_locally(&self, service: &ObjectKey, listener: SocketAddr) {
+        self.0.config.policies.add_local_service(listener);
+        self.0.change(|table| table.serve_locally(service, listener));
+    }
+
     /// A service was added, changed or deleted. When this returns, its sockets are open or closed.
     pub fn service_changed(&self, change: &Change<CachedService>) {
         self.0.change(|table| match change {

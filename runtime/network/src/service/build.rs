@@ -34,6 +34,8 @@ pub(super) struct ServiceInputs<'a> {
     pub(super) zone: Option<&'a str>,
     /// Whether the slices are fetched for the first client.
     pub(super) is_unfetched: bool,
+    /// The listener of this machine that serves all its TCP ports, in place of the slices.
+    pub(super) local: Option<SocketAddr>,
 }
 
 impl ServiceInputs<'_> {
@@ -168,6 +170,9 @@ impl ServiceInputs<'_> {
         protocol: Protocol,
         of: impl Fn(&CachedEndpoint) -> bool,
     ) -> Vec<Endpoint> {
+        if let Some(address) = self.local.filter(|_| protocol == Protocol::Tcp) {
+            return vec![Endpoint { address, locality: Locality::Here }];
+        }
         let (mut ready, mut ending) = (Vec::new(), Vec::new());
         for slice in self.slices {
             let named = slice.ports.iter().find(|candidate| {

@@ -41,6 +41,8 @@ pub struct ServiceTable {
     /// Whether slices come only when they are asked for.
     on_demand: bool,
     services: HashMap<ObjectKey, Entry>,
+    /// The services that a program of this machine serves, with its listeners.
+    local: HashMap<ObjectKey, SocketAddr>,
     frontends: HashMap<Frontend, Arc<ServicePort>>,
     /// The ports whose frontend belongs to another service.
     refused: Vec<(Frontend, Arc<ServicePort>)>,
@@ -130,6 +132,12 @@ impl ServiceTable {
         self.on_demand = true;
     }
 
+    /// Leads all TCP ports of a service to a listener of this machine, whatever endpoints the service has.
+    pub(crate) fn serve_locally(&mut self, key: &ObjectKey, listener: SocketAddr) -> Changes {
+        self.local.insert(key.clone(), listener);
+        self.rebuild(key)
+    }
+
     /// The table has the slices of a service.
     pub(crate) fn set_fetched(&mut self, key: &ObjectKey) -> Changes {
         if let Some(entry) = self.services.get_mut(key) {
@@ -191,12 +199,13 @@ impl ServiceTable {
         let (ports, frontends) = match &entry.service {
             Some(service) => {
                 let (node, zone) = (&self.node, self.zone.as_deref());
+                let local = self.local.get(key).copied();
                 // The slices of a headless service always come, for DNS.
-                let is_on_demand = self.on_demand && !service.addresses.is_empty();
+                let is_on_demand = self.on_demand && local.is_none() && !service.addresses.is_empty();
                 let is_unfetched = is_on_demand && !entry.is_fetched && service.clients_can_wait();
                 // Pods would connect to the nearby endpoints directly, and the others would never be fetched.
                 let slices = if is_unfetched { &[] } else { entry.slices.as_slice() };
-                let known = ServiceInputs { key, service, slices, node, zone, is_unfetched };
+                let known = ServiceInputs { key, service, slices, node, zone, is_unfetched, local };
                 let ports = known.ports(&entry.ports);
                 let frontends = known.frontends(&ports);
                 (ports, frontends)

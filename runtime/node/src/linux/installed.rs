@@ -53,6 +53,12 @@ impl Installed {
         kept::write_json(&directory(data_dir).join(RECORD), self)
     }
 
+    /// A client for the runtime's images; `None` while the runtime does not listen.
+    pub fn images(&self) -> Option<sampan_linux::LinuxImages> {
+        std::os::unix::net::UnixStream::connect(&self.socket).ok()?;
+        Some(sampan_linux::LinuxImages::new(Client::new(&self.socket)))
+    }
+
     /// The same with each path converted, for another machine's root file system.
     pub fn map(self, convert: impl Fn(&Path) -> PathBuf) -> Self {
         Self {

@@ -60,12 +60,13 @@ pub(crate) fn start(settings: &NodeSettings, supervisor: &Supervisor, meter: &Me
         None
     });
     let directory = settings.data_dir.join("logs");
-    let mut log_roots: Vec<PathBuf> = Paths::new(&settings.data_dir.join("kubelet")).all_logs().collect();
+    let paths = Paths::new(&settings.data_dir.join("kubelet"));
+    let mut log_roots: Vec<PathBuf> = paths.all_logs().collect();
     if settings.pods.log_storage == LogStorage::Disk {
         // The first is the one on disk.
         log_roots.truncate(1);
     }
-    match open_files(&directory, &settings.name, &log_roots) {
+    match open_files(&directory, &settings.name, &log_roots, paths.waiting_events()) {
         Ok(()) => {}
         // The error that follows names the other process.
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return,
@@ -85,14 +86,19 @@ pub(crate) fn start(settings: &NodeSettings, supervisor: &Supervisor, meter: &Me
 }
 
 /// Fails with `WouldBlock` if another process uses the directory.
-fn open_files(directory: &Path, node: &str, log_roots: &[PathBuf]) -> std::io::Result<()> {
+fn open_files(
+    directory: &Path,
+    node: &str,
+    log_roots: &[PathBuf],
+    waiting_events: Option<PathBuf>,
+) -> std::io::Result<()> {
     sampan_util::file::make_private_dir(directory)?;
     let lock = std::fs::File::open(directory)?;
     lock.try_lock()?;
     drop(LOCK.set(lock));
-    LOG.open(directory.join(OWN_LOG));
-    EVENTS.open(directory.join(EVENT_LOG));
-    Process::record(directory, node, log_roots.to_vec())
+    LOG.open(directory.join(OWN_LOG), None);
+    EVENTS.open(directory.join(EVENT_LOG), waiting_events.clone());
+    Process::record(directory, node, log_roots.to_vec(), waiting_events)
 }
 
 fn export(config: Config, settings: &NodeSettings, directory: &Path, log_roots: &[PathBuf], meter: &Meter) {
@@ -138,9 +144,19 @@ pub fn log_flush_interval(settings: &NodeSettings) -> Duration {
     LOG_DELAY.get().map_or(configured, |delay| configured.min(*delay))
 }
 
+/// Whether containers' logs are exported.
+pub fn exports_pod_logs() -> bool {
+    LOG_DELAY.get().is_some()
+}
+
 fn record_event(event: &k8s_openapi::api::core::v1::Event) {
     if let Ok(line) = serde_json::to_string(event) {
-        EVENTS.append(&(line + "\n"));
+        // Each run of a CronJob has eight such events, which would cost the device as much as the run itself.
+        if event.type_.as_deref() == Some("Normal") {
+            EVENTS.append_routine(&(line + "\n"));
+        } else {
+            EVENTS.append(&(line + "\n"));
+        }
     }
     if let Some(telemetry) = TELEMETRY.get() {
         telemetry.event(event);

@@ -4,6 +4,7 @@
 //! A mount is expected if `/etc/fstab` names it, or if an earlier start found the data directory on it. That is recorded
 //! in a file outside the data directory.
 
+pub mod removable;
 mod table;
 
 use std::path::{Path, PathBuf};

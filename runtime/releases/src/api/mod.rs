@@ -6,9 +6,11 @@ pub(crate) mod memory;
 pub(crate) mod records;
 mod release;
 mod scope;
+mod versions;
 
 pub use release::needed_bundles;
 pub(crate) use release::{
     COLLECTION, COMPONENT, IfMissing, Lane, Permits, Release, SiteScope, escape, optional, releases,
     resource, site_collection, site_releases, status_of, statuses,
 };
+pub use versions::{DataVersion, DataVersions, ReleaseName, cluster_versions, site_versions};

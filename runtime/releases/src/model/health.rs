@@ -34,6 +34,8 @@ pub(crate) struct Sample {
     pub(crate) delay: Option<String>,
     /// One whose pods wait for a peer that is away.
     pub(crate) absent_peer: Option<String>,
+    /// Whether one is not ready for another reason than that.
+    pub(crate) has_other_cause: bool,
     /// One that the release has not touched, and that may still get ready.
     pub(crate) bystander: Option<String>,
     /// A Job for whose failure the release is to blame.

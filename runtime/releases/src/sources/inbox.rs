@@ -136,6 +136,12 @@ impl Inbox {
         Ok(status.offer(entry.bundle(), permission)?)
     }
 
+    /// The names of the Releases for which offers wait for the server.
+    #[must_use]
+    pub fn offered(&self) -> Vec<String> {
+        names(&self.offers_directory())
+    }
+
     /// Whether an offer to this Release waits for the server.
     pub(crate) fn has_offer(&self, name: &str) -> bool {
         self.offer_file(name).exists()
@@ -199,25 +205,33 @@ impl Inbox {
     /// # Errors
     /// See [`WaitError`].
     pub fn wait(&self, bundle: &Bundle, report: &mut dyn FnMut(&str)) -> Result<(), WaitError> {
-        let (name, mut last) = (&bundle.contents.name, String::new());
-        loop {
-            let progress = if self.has_offer(name) {
-                Progress::Pending("Waiting for the server".to_owned())
+        let mut last = String::new();
+        while let Some(state) = self.progress(bundle)? {
+            if state == last {
+                std::thread::sleep(POLL_INTERVAL);
             } else {
-                read::<Status>(&self.status_file(name))
-                    .unwrap_or_default()
-                    .progress(&bundle.digest.to_string())
-            };
-            match progress {
-                Progress::Ready => return Ok(()),
-                Progress::Failed(why) => return Err(WaitError::Failed(why)),
-                Progress::Unready(why) => return Err(WaitError::NotReady(why)),
-                Progress::Pending(state) if state != last => {
-                    report(state.trim_end_matches([':', ' ']));
-                    last = state;
-                }
-                Progress::Pending(_) => std::thread::sleep(POLL_INTERVAL),
+                report(&state);
+                last = state;
             }
+        }
+        Ok(())
+    }
+
+    /// The step at which an offered bundle is now; `None` when it is ready.
+    ///
+    /// # Errors
+    /// See [`WaitError`].
+    pub fn progress(&self, bundle: &Bundle) -> Result<Option<String>, WaitError> {
+        let name = &bundle.contents.name;
+        if self.has_offer(name) {
+            return Ok(Some("Waiting for the server".to_owned()));
+        }
+        let status = read::<Status>(&self.status_file(name)).unwrap_or_default();
+        match status.progress(&bundle.digest.to_string()) {
+            Progress::Ready => Ok(None),
+            Progress::Failed(why) => Err(WaitError::Failed(why)),
+            Progress::Unready(why) => Err(WaitError::NotReady(why)),
+            Progress::Pending(state) => Ok(Some(state.trim_end_matches([':', ' ']).to_owned())),
         }
     }
 

@@ -17,16 +17,15 @@ use sampan_join::{Joined, RenewFrom, Renewer, joined};
 use sampan_pki::MachineRole;
 use sampan_transport::{Clock, Endpoint, EndpointConfig, FloorFile, Identity};
 use sampan_util::backoff::Backoff;
-use sampan_util::bounded;
 use tokio::sync::watch;
 
 use self::data_plan::JoinBackoff;
 use self::enrollment::{forget_removed, join, server_urls};
 use crate::cluster_cidrs::ClusterCidrs;
 use crate::machine;
+use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::mode::Mode;
-use sampan_base::{data_dir, text_file};
 use sampan_config::node_name;
 use sampan_config::settings::{AgentSettings, NodeSettings};
 use sampan_node::node;
@@ -55,6 +54,7 @@ async fn serve(settings: &AgentSettings, process: &RunningServices) -> Result<Ex
     if mounts::wait(&settings.node, &process.supervisor, &mut stop).await? == mounts::WaitOutcome::Stopped {
         return Ok(ExitCode::SUCCESS);
     }
+    crate::factory_reset::finish_at_start(&settings.node).await?;
     data_dir::prepare(&settings.node.data_dir)?;
     // This machine's own clock does not begin a month.
     process.meter.set_clock(|| None);
@@ -133,10 +133,14 @@ async fn run_as(
     let machine = Machine::new(settings, &joined)?;
     let mut config = machine.config(settings, &joined);
     config.local_port = (role == Role::Agent).then_some(settings.local_port);
+    let kubeconfig = settings.node.data_dir.join("kubeconfig.yaml");
+    config.kubeconfig_copy = Some(kubeconfig.clone());
     let pause = data_plan::start_pause(&process.meter);
     (config.retries, config.first_pause) = (process.meter.retries().clone(), pause);
     let agent = Agent::start(config).await.with_context(|| "the agent cannot start".to_owned())?;
-    local_kubeconfig(settings, &agent)?;
+    if let Some((address, _)) = agent.local_api() {
+        tracing::info!(%address, kubeconfig = %kubeconfig.display(), "serving the local API for this node's pods");
+    }
     process.health.set_link(agent.link());
     let mut components = Components::default();
     process.supervisor.start_components(&mut components, process.health.liveness());
@@ -183,17 +187,6 @@ async fn run_as(
         () = ending => ended,
         () = stop.requested() => Err(CommandError::new("forced shutdown: received a second stop signal")),
     }
-}
-
-/// Writes the kubeconfig for this node's own pods to the usual place.
-fn local_kubeconfig(settings: &AgentSettings, agent: &Agent) -> Result<(), CommandError> {
-    let Some((address, made)) = agent.local_api() else { return Ok(()) };
-    let path = settings.node.data_dir.join("kubeconfig.yaml");
-    let cannot = || format!("the kubeconfig {} cannot be written", path.display());
-    let text = bounded::read_small_string(made).with_context(cannot)?;
-    text_file::refresh(&path, &text, 0o600).with_context(cannot)?;
-    tracing::info!(%address, kubeconfig = %path.display(), "serving the local API for this node's pods");
-    Ok(())
 }
 
 /// The node's address ranges, which the server sent when the node joined.

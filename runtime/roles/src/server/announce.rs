@@ -22,7 +22,7 @@ pub(super) async fn ready(
         return Ok(());
     }
     if let Some(extension) = extension {
-        extension.announce(settings, url)?;
+        extension.announce(settings, url).await?;
     }
     match join.filter(|_| settings.replication.is_some_and(|replication| replication.cluster_init)) {
         Some(join) => how_to_join(settings, url, join).await,

@@ -3,7 +3,7 @@
 //! writes them back.
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File, TryLockError};
+use std::fs::{DirBuilder, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use sampan_backup::KeyFiles;
 use sampan_util::file;
 use sampan_util::{bounded, kept};
 
+pub use crate::stopped::check_stopped;
 use sampan_base::data_dir::{REPLACED_PREFIX, RESTORING_DIR};
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::OnOtherKeys;
@@ -184,28 +185,6 @@ fn keep_revocations(aside: &Path, data_dir: &Path) -> std::io::Result<()> {
         Ok(content) => file::replace_private(&data_dir.join(name), &content),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
-    }
-}
-
-/// Refuses to change the files of a running server.
-pub fn check_stopped(data_dir: &Path) -> Result<(), CommandError> {
-    let lock = match File::options().read(true).write(true).open(data_dir.join("db/lock")) {
-        Ok(lock) => lock,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => {
-            return Err(error)
-                .with_context(|| format!("failed to open the lock file in {}", data_dir.display()));
-        }
-    };
-    match lock.try_lock() {
-        Ok(()) => Ok(()),
-        Err(TryLockError::WouldBlock) => Err(CommandError::new(format!(
-            "a server is running with the data directory {}; stop it first",
-            data_dir.display()
-        ))),
-        Err(TryLockError::Error(error)) => {
-            Err(error).with_context(|| format!("failed to lock the data directory {}", data_dir.display()))
-        }
     }
 }
 

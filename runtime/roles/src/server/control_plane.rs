@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use sampan_agent::NodeRouter;
 use sampan_apiserver::{ApiServer, NodeConnector, UserInfo};
@@ -23,6 +24,7 @@ use tokio::task::JoinSet;
 use super::admin_access::AdminAccess;
 use super::group::{self, Directory, Group};
 use super::peers::{OtherServers, OverTcp};
+use super::problems::Problems;
 use super::setup::{Machines, ServerSetup};
 use super::waiting::with_quorum;
 use super::{STOP_TIMEOUT, api_service, etcd, extra_cidrs, look_up, pod_cidrs, snapshots};
@@ -31,6 +33,7 @@ use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
 use sampan_manifests::DirectorySync;
 use sampan_process::components::Components;
+use sampan_process::health::Reporter;
 use sampan_process::leading::while_leading;
 use sampan_process::running::RunningServices;
 
@@ -62,6 +65,8 @@ impl ControlPlane {
         let mut config =
             sampan_apiserver::Config::new(setup.storage(), Arc::clone(&setup.pki), advertised().to_string());
         configure(&mut config, settings, setup, advertised.clone(), &leading);
+        let problems = Problems::new(Reporter::new(&settings.node, &process.health, &process.supervisor));
+        config.figures = Some(figures(setup, problems.clone()));
         let admin_access = AdminAccess::default();
         config.health_checks =
             vec![super::store_faults::health_check(&setup.store), admin_access.health_check()];
@@ -89,7 +94,8 @@ impl ControlPlane {
             }
         }
         let upload = super::upload::UploadRoute::default();
-        config.extension = Some(revocations.router(config.extension.take()).merge(upload.router()));
+        config.extension =
+            Some(revocations.router(config.extension.take()).merge(upload.router()).merge(problems.router()));
         let api = ApiServer::new(config).await.with_context(|| "the API server cannot start".to_owned())?;
         if let (Some(machines), Some(tunnels)) = (&setup.machines, tunnels) {
             let content = super::content::serve(&settings.node, process, &api, &tunnels);
@@ -122,7 +128,7 @@ impl ControlPlane {
             &leading,
         );
         super::last_good::start(components, settings, &api, &setup.store);
-        snapshots::start(components, settings, setup, &api, leading)?;
+        snapshots::start(components, settings, setup, (&api, &process.meter), leading)?;
         etcd::start(components, settings, setup, &api).await?;
         Ok(Self { api, join, admin_access })
     }
@@ -142,17 +148,12 @@ fn configure(
     config.page_data = settings.ui.then(|| crate::ui::data(settings.title.clone()));
     config.audit_policy.clone_from(&settings.audit_policy);
     config.encryption.clone_from(&settings.encryption);
-    config.is_wasm = Some(
-        look_up::Images::new(settings.node.data_dir.join("images"), &settings.node.registries)
-            .for_admission(),
-    );
+    config.is_wasm = Some(look_up::on_own_node(&settings.node));
     config.quota = settings.quota;
     config.oidc.clone_from(&settings.oidc);
+    config.static_tokens.clone_from(&settings.static_tokens);
     config.leading = Some(leading.clone());
     config.service_ranges = setup.cidrs.service_cidr.iter().collect();
-    let store = Arc::clone(&setup.store);
-    config.figures = Some(Arc::new(move || super::metrics::text(&store)));
-    config.figures = config.figures.take().map(|figures| with_traffic(figures, setup));
 }
 
 /// Starts what a server does as one of several machines: its certificate, joining, its address and its clock.
@@ -251,15 +252,19 @@ fn start_tunnels(components: &mut Components, setup: &ServerSetup, machines: &Ma
     TunnelServer::new(key, Arc::new(directory))
 }
 
-/// Renders metrics in Prometheus' text format.
-type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
-
-/// Adds the traffic of each node to the metrics.
-fn with_traffic(figures: RenderMetrics, setup: &ServerSetup) -> RenderMetrics {
-    let Some(endpoint) = setup.machines.as_ref().map(|machines| machines.endpoint.clone()) else {
-        return figures;
-    };
-    Arc::new(move || figures() + &sampan_tunnel::traffic_metrics(&endpoint))
+/// Renders the metrics of the database, of each node's traffic, and of problems.
+fn figures(
+    setup: &ServerSetup,
+    problems: Problems,
+) -> Arc<dyn Fn() -> BoxFuture<'static, String> + Send + Sync> {
+    let store = Arc::clone(&setup.store);
+    let endpoint = setup.machines.as_ref().map(|machines| machines.endpoint.clone());
+    Arc::new(move || {
+        let traffic = endpoint.as_ref().map(sampan_tunnel::traffic_metrics).unwrap_or_default();
+        let text = super::metrics::text(&store) + &traffic;
+        let problems = problems.clone();
+        Box::pin(async move { text + &problems.metric().await })
+    })
 }
 
 /// Renews this machine's certificate before it expires; the API server renews its own.

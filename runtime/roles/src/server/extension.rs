@@ -20,7 +20,7 @@ pub trait Extension {
     ) -> Result<(), CommandError>;
 
     /// Prints how to use the cluster, whose kubeconfig is written. It is not called in a program that embeds sampan.
-    fn announce(&self, settings: &Settings, url: &str) -> Result<(), CommandError>;
+    async fn announce(&self, settings: &Settings, url: &str) -> Result<(), CommandError>;
 
     /// Works while the server is ready, and is cancelled when it stops. After `Ok` the server continues.
     async fn run(

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Secret;
+use sampan_cri::ImageService as _;
 use sampan_images::{Library, Registry, is_for_wasm};
 use sampan_kubelet::act::credentials::from_secret;
 use sampan_scheduler::LookUp;
 use sampan_scheduler::platforms::Platform;
 
 use sampan_config::registries::RegistriesFile;
+use sampan_config::settings::NodeSettings;
 
 /// The images that this machine has, and a client for registries, configured by this machine's `registries.yaml`.
 pub struct Images {
@@ -32,6 +34,28 @@ impl Images {
             self.platform(image, Vec::new()).map(|found| Some(found? == Platform::Wasm)).boxed()
         })
     }
+}
+
+/// The look-up for the API server, which first asks how this machine's node would run an image.
+pub(super) fn on_own_node(node: &NodeSettings) -> sampan_apiserver::IsWasm {
+    let elsewhere = Images::new(node.data_dir.join("images"), &node.registries).for_admission();
+    let linux = sampan_node::linux::images(node);
+    let has_stand_ins = node.stand_ins && linux.is_none();
+    Arc::new(move |image| {
+        let (elsewhere, linux) = (elsewhere.clone(), linux.clone());
+        async move {
+            if has_stand_ins && sampan_api::images::stand_in(&image).is_some() {
+                return Some(true);
+            }
+            if let Some(linux) = linux
+                && let Ok(Some(_)) = linux.status(&image).await
+            {
+                return Some(false);
+            }
+            elsewhere(image).await
+        }
+        .boxed()
+    })
 }
 
 impl LookUp for Images {

@@ -16,6 +16,7 @@ mod etcd;
 mod etcd_urls;
 mod extension;
 mod extra_cidrs;
+pub mod factory_bundle;
 mod forced;
 mod group;
 mod kubeconfig_file;
@@ -30,6 +31,7 @@ mod own_node;
 mod peers;
 mod plans;
 mod pod_cidrs;
+pub mod problems;
 mod read_only;
 mod releases;
 pub mod restored;
@@ -97,6 +99,7 @@ async fn serve(context: Context<'_>) -> Result<ExitCode, CommandError> {
     {
         return Ok(ExitCode::SUCCESS);
     }
+    crate::factory_reset::finish_at_start(&settings.node).await?;
     if let Some(stand_in) = Box::pin(read_only::StandIn::find(settings)).await {
         return Box::pin(stand_in.run(settings, process, &mut stop)).await;
     }
@@ -106,6 +109,7 @@ async fn serve(context: Context<'_>) -> Result<ExitCode, CommandError> {
         None => settings.port,
     };
     data_dir::prepare(&settings.node.data_dir)?;
+    factory_bundle::offer_if_new(settings).await?;
     process.start(&settings.node);
     let _control =
         sampan_process::health::ControlSocket::start(&settings.node, &process.health, &process.supervisor);
@@ -220,9 +224,12 @@ async fn serve_on(
 
 /// Lets the health checks use the API, and runs the extension; returns only if that fails.
 async fn while_ready(Context { settings, process, extension }: Context<'_>, api: &ApiServer) -> CommandError {
-    let health = &process.health;
-    let _api = health.set_api(kube::Client::new(api.service(UserInfo::admin("sampan:health")), "default"));
-    let _server = health.set_server(api.clone());
+    let inbox = sampan_releases::Inbox::new(&settings.node.data_dir);
+    let offered = Box::new(move || inbox.offered());
+    let data_dir = settings.node.data_dir.clone();
+    let is_restoring = Box::new(move || restored::Restored::is_pending(&data_dir));
+    let _server =
+        process.health.set_server(sampan_process::health::Server { api: api.clone(), offered, is_restoring });
     if let Some(extension) = extension
         && let Err(error) = extension.run(settings, process, api).await
     {

@@ -33,6 +33,7 @@ pub(crate) fn for_machines(settings: &Settings, port: u16) -> Vec<String> {
 /// The names and addresses in the API's certificate.
 pub(crate) fn serving(settings: &Settings) -> ServingNames {
     let mut names = vec![settings.node.name.clone()];
+    names.extend(settings.node.mdns.then(sampan_config::node_name::multicast));
     let mut addresses = vec![advertised(settings), local_address(settings), settings.node.address()];
     // The first address of the service range belongs to the service `kubernetes`.
     addresses.extend(settings.service_cidr.at(1));

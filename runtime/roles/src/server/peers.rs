@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use sampan_apiserver::Handover;
 use sampan_plans::Executor;
-use sampan_raft::RaftStore;
+use sampan_raft::{QuicPeers, RaftStore};
 use sampan_transport::{ALPN, Connection, Endpoint, KeyId, Purpose, Role, Stream, Target, TransportError};
 use sampan_tunnel::{ServerInfo, TunnelServer};
 use tokio_util::sync::CancellationToken;
@@ -51,7 +52,7 @@ impl OtherServers {
 /// Accepts connections of other servers and of nodes until `shutdown`.
 pub(super) async fn accept(
     endpoint: Endpoint,
-    store: Arc<RaftStore>,
+    (store, peers): (Arc<RaftStore>, QuicPeers),
     tunnels: Arc<OnceLock<TunnelServer>>,
     plans: Executor,
     shutdown: CancellationToken,
@@ -62,6 +63,10 @@ pub(super) async fn accept(
             () = shutdown.cancelled() => None,
         };
         let Some(connection) = accepted else { return };
+        if connection.peer().role == Role::Server {
+            let locating = locate(connection.clone(), Arc::downgrade(&store), peers.clone());
+            sampan_util::spawn(shutdown.clone().run_until_cancelled_owned(locating));
+        }
         let (store, tunnels, plans) = (Arc::clone(&store), Arc::clone(&tunnels), plans.clone());
         sampan_util::spawn(async move {
             match (connection.peer().role, tunnels.get()) {
@@ -70,6 +75,55 @@ pub(super) async fn accept(
                 (Role::Node, None) => connection.close("this server is still starting"),
             }
         });
+    }
+}
+
+/// The `host:port` of a server's URL.
+pub(super) fn address_of(url: &str) -> Option<String> {
+    let url: http::Uri = url.parse().ok()?;
+    Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(6443)))
+}
+
+/// Remembers where a member has connected from, if its record lacks that address. If the leader cannot reach it, the address
+/// goes into the record, which the member corrects as soon as it is reached.
+async fn locate(connection: Connection, store: std::sync::Weak<RaftStore>, peers: QuicPeers) {
+    const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+    let id = connection.peer().key.member_id();
+    let record = |store: &RaftStore| {
+        store.members().into_iter().map(|status| status.member).find(|member| member.id == id)
+    };
+    let Some(member) = store.upgrade().and_then(|store| record(&store)) else { return };
+    let mut remote = connection.remote();
+    remote.set_ip(remote.ip().to_canonical());
+    if !connection.is_quic() {
+        // Only QUIC sends from the port on which it listens.
+        let port = member.addresses.iter().find_map(|address| address.rsplit_once(':')?.1.parse().ok());
+        remote.set_port(port.unwrap_or(6443));
+    }
+    let address = remote.to_string();
+    if member.addresses.contains(&address) {
+        return;
+    }
+    peers.set_hint(id, address.clone());
+    while connection.close_reason().is_none() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Some(store) = store.upgrade() else { return };
+        let Ok(statuses) = store.member_statuses().await else { continue };
+        let Some(mut status) = statuses.into_iter().find(|status| status.member.id == id) else { return };
+        if status.reachable != Some(false) || status.member.addresses != member.addresses {
+            return;
+        }
+        // The record keeps its size, however often a member is lost.
+        status.member.addresses.truncate(2);
+        status.member.addresses.insert(0, address.clone());
+        if store.update_member(status.member).await.is_ok() {
+            tracing::info!(
+                server = member.name,
+                address,
+                "told the leader where another server has connected from"
+            );
+            return;
+        }
     }
 }
 

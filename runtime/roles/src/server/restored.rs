@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
 use sampan_apiserver::{ApiServer, UserInfo};
@@ -42,6 +42,11 @@ impl Restored {
         record.is_done = false;
         file::make_private_dir(file::parent(&path(data_dir)))?;
         kept::write_json(&path(data_dir), &record)
+    }
+
+    /// Whether a start has yet to complete a restore.
+    pub(super) fn is_pending(data_dir: &Path) -> bool {
+        kept::read_json::<Self>(&path(data_dir)).is_some_and(|record| !record.is_done)
     }
 
     /// Whether the machine has taken the place of this node, or is about to.
@@ -111,6 +116,28 @@ async fn complete(
         nodes.patch(own, &PatchParams::default(), &patch).await?;
         nodes.delete(former, &DeleteParams::default()).await?;
     }
+    Box::pin(replace_pods(client, former, own)).await?;
     tracing::info!(former, "this node has taken the place of the one whose snapshot was restored");
+    Ok(())
+}
+
+/// Deletes the former node's pods, which would pass for running until the garbage collector does. Then it gives their controllers
+/// a moment to replace them, so that the machine is not healthy without its pods.
+async fn replace_pods(client: &kube::Client, former: &str, own: &str) -> Result<(), BoxError> {
+    const PATIENCE: Duration = Duration::from_secs(10);
+    let pods = Api::<Pod>::all(client.clone());
+    let on = |node: &str| ListParams::default().fields(&format!("spec.nodeName={node}"));
+    let mut expected = 0;
+    for pod in pods.list(&on(former)).await? {
+        let is_running = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+        expected += usize::from(is_running && !pod.owner_references().is_empty());
+        let api = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
+        api.delete(&pod.name_any(), &DeleteParams::default().grace_period(0)).await?;
+    }
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    while pods.list_metadata(&on(own)).await?.items.len() < expected && tokio::time::Instant::now() < deadline
+    {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
     Ok(())
 }

@@ -65,6 +65,8 @@ pub(super) struct Machines {
     pub(super) joined: Mutex<Option<Joined>>,
     /// Serves nodes' connections, once the API is ready.
     pub(super) tunnels: Arc<OnceLock<TunnelServer>>,
+    /// The connections of the store to the other servers.
+    peers: QuicPeers,
     /// Responds to the leader's calls about Plans.
     plans: sampan_plans::Executor,
     /// Connections are accepted as soon as the store is open: otherwise a group of
@@ -76,7 +78,13 @@ impl Machines {
     fn accept(&self, store: &Arc<RaftStore>) {
         let (endpoint, store) = (self.endpoint.clone(), Arc::clone(store));
         let (tunnels, plans) = (Arc::clone(&self.tunnels), self.plans.clone());
-        sampan_util::spawn(peers::accept(endpoint, store, tunnels, plans, self.accepting.clone()));
+        sampan_util::spawn(peers::accept(
+            endpoint,
+            (store, self.peers.clone()),
+            tunnels,
+            plans,
+            self.accepting.clone(),
+        ));
     }
 }
 
@@ -92,8 +100,14 @@ impl ServerSetup {
         let tls = settings.node.data_dir.join("tls");
         let known = lost_keys::joined(&settings.node.data_dir)?;
         let token_key = TokenKey::find(&tls);
+        let is_forced = settings.replication.is_some_and(|replication| replication.force_new_cluster);
         match (&known, &settings.join) {
             (Some(known), _) => check(known, settings)?,
+            (None, Some(_)) if is_forced => {
+                return Err(CommandError::new(
+                    "--force-new-cluster needs the data directory of a server that has joined",
+                ));
+            }
             (None, Some(join)) => drop(Self::enroll(settings, join, port).await?),
             (None, None) => {}
         }
@@ -166,6 +180,11 @@ impl ServerSetup {
             machines.accepting.cancel();
             machines.clock.persist();
             machines.endpoint.close("the server stops").await;
+            // A program that embeds the server may start it again while parts of the node still refer to the endpoint.
+            // quinn keeps one former socket, so only the second move frees the port.
+            for _ in 0..2 {
+                drop(machines.endpoint.rebind((std::net::Ipv4Addr::LOCALHOST, 0).into()));
+            }
         }
         closed
     }
@@ -293,9 +312,12 @@ impl StoreOpener<'_> {
         let config = self.config(joined.key.id(), joined.sealing_keys());
         let (sealing_keys, began) = (config.store.keys.clone(), joined.servers.is_empty());
         let machines = self.machines(joined, sealing_keys)?;
-        let peers = Arc::new(QuicPeers::new(machines.endpoint.clone()));
-        let store = self.open(config, start, peers).await?;
+        // If all servers have new addresses, this one leads to the others.
+        let given = self.settings.join.as_ref().and_then(|join| peers::address_of(&join.url));
+        machines.peers.set_seed(given);
+        let store = self.open(config, start, Arc::new(machines.peers.clone())).await?;
         if let Some(join) = &self.settings.join
+            && !force
             && has_own_cluster(&store, join, began, &self.pki)
         {
             store.close().await.with_context(|| "failed to close the database".to_owned())?;
@@ -324,6 +346,7 @@ impl StoreOpener<'_> {
             cidrs = settled => cidrs?,
             error = removed(&store) => return Err(error),
         };
+        machines.peers.set_seed(None);
         let setup = self.setup(store, cidrs, Some(machines))?;
         *setup.waiting.lock() = Some(waiting);
         Ok(setup)
@@ -365,6 +388,7 @@ impl StoreOpener<'_> {
             format!("cannot listen on {listen} (UDP); choose another port with --https-listen-port")
         })?;
         Ok(Machines {
+            peers: QuicPeers::new(endpoint.clone()),
             endpoint,
             identity,
             clock,

@@ -84,6 +84,9 @@ pub fn config(data_dir: &Path) -> DurableConfig {
     let prefixes =
         |texts: &[&'static str]| texts.iter().map(|text| Bytes::from_static(text.as_bytes())).collect();
     let mut config = DurableConfig::new(data_dir.join("db"));
+    let memory = sampan_resources::MemoryPlan::of_this_machine();
+    config.checkpoint_bytes = usize::try_from(memory.store_overlay()).unwrap_or(config.checkpoint_bytes);
+    config.redb_cache_bytes = usize::try_from(memory.store_cache()).unwrap_or(config.redb_cache_bytes);
     config.volatile_prefixes = prefixes(&VOLATILE);
     config.sealed_prefixes = prefixes(&SEALED);
     config.urgency = Some(urgency);

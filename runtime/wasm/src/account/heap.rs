@@ -147,6 +147,11 @@ impl Owner {
         Self(CURRENT.get())
     }
 
+    /// Counts bytes that no allocator has seen, or with a negative number takes them back.
+    pub(crate) fn add(self, bytes: i64) {
+        add_to_counter(self.0, bytes);
+    }
+
     /// Charges this owner for all that `work` allocates.
     #[inline]
     pub(crate) fn run<T>(self, work: impl FnOnce() -> T) -> T {

@@ -54,7 +54,7 @@ pub(crate) async fn call(
     let priority = if launch.number == MAIN { Priority::Normal } else { Priority::Urgent };
     match CpuMetered::with_priority(call, &container.account, priority).await {
         Ok(result) => classify(result),
-        Err(_) => Termination::Trap(ABORTED, "the host panicked while it ran this guest".to_owned()),
+        Err(panic) => Termination::Trap(ABORTED, crate::guest::host_panic(&*panic)),
     }
 }
 

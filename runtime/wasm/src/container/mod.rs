@@ -37,13 +37,13 @@ use self::profile::Profiler;
 use self::requests::Requests;
 use crate::account::heap::Owner;
 use crate::account::{Account, FileThreads, Writer};
-use crate::fs::{self, NameFiles, Plan, Volumes};
+use crate::fs::{self, Layout, NameFiles, OwnFiles, Plan, Scratch, Volumes};
 use crate::logs::{Log, Source};
 use crate::net::PodNet;
 use crate::net::exchanges::Exchanges;
 use crate::net::traffic::Traffic;
 use crate::outgoing::{Certificates, Client};
-use crate::record::{ContainerRecord, Records};
+use crate::record::{self, ContainerRecord, Records};
 use crate::stdio::output::{ContainerStream, Sessions};
 use crate::stdio::terminal::Terminal;
 use crate::stdio::{Pipe, Stdin, Stdio};
@@ -87,6 +87,9 @@ pub(crate) struct Container {
     volumes: Arc<Volumes>,
     plan: Plan,
     name_files: NameFiles,
+    is_toolbox: bool,
+    /// Its private directory, if that may pass to another container.
+    scratch: OnceLock<Arc<Scratch>>,
     /// Held while its files are created: that goes on when the request or the command that began it has ended.
     materialising: Arc<Mutex<()>>,
     /// One for each component of its image.
@@ -122,6 +125,8 @@ pub(crate) struct ContainerParts {
     pub plan: Plan,
     /// Its pod's files in `/etc`.
     pub name_files: NameFiles,
+    /// Whether its image is the toolbox.
+    pub is_toolbox: bool,
     /// The threads for its blocking calls.
     pub threads: FileThreads,
     /// The node's volumes.
@@ -160,6 +165,8 @@ impl Container {
             materialising: Arc::default(),
             plan: making.plan,
             name_files: making.name_files,
+            is_toolbox: making.is_toolbox,
+            scratch: OnceLock::new(),
             commands: Commands::default(),
             launches: (0..making.components).map(|_| OnceCell::new()).collect(),
             router: OnceLock::new(),
@@ -249,18 +256,49 @@ impl Container {
         if let Some(launch) = launch.get() {
             return Ok(launch.clone());
         }
-        let id = self.record.lock().id.clone();
-        let mut own = records.new_files_of(&id);
+        let scratch = self.take_scratch(records, image);
+        let mut directory = match &scratch {
+            Some(scratch) => scratch.path().to_owned(),
+            None => records.new_files_of(&self.record().id),
+        };
         if index > 0 {
-            own.push(format!("component-{index}"));
+            directory.push(format!("component-{index}"));
         }
+        let own = OwnFiles { directory, scratch, small_files: self.config.small_files.clone() };
         launch.get_or_try_init(|| Box::pin(self.prepare(image, own))).await.cloned()
     }
 
-    async fn prepare(&self, image: &ImageConfig, own: PathBuf) -> io::Result<Arc<Launch>> {
+    /// A private directory that may pass from one container to the next. For that, the files that differ between them
+    /// need a place in memory.
+    fn take_scratch(&self, records: &Records, image: &ImageConfig) -> Option<Arc<Scratch>> {
+        if self.config.small_files.is_none() || self.launches.len() > 1 || self.ended.is_cancelled() {
+            return None;
+        }
+        let record = self.record();
+        let new = records.reusable_files_of(&record.id)?;
+        let working_dir = command_line::working_directory(&self.config, defaults(image));
+        // The layout outlasts this container, so it is not charged for it.
+        let take = || {
+            let layout =
+                Layout::new(&record.pod().namespace, &self.config.image_id, &working_dir, &self.plan);
+            Arc::new(self.volumes.spares.take(layout, new))
+        };
+        Some(self.scratch.get_or_init(|| Owner::NODE.run(take)).clone())
+    }
+
+    /// Its private directory while it runs, if that may pass to another container.
+    pub(crate) fn scratch_directory(&self) -> Option<PathBuf> {
+        if self.ended.is_cancelled() {
+            return None;
+        }
+        self.scratch.get().map(|scratch| scratch.path().to_owned())
+    }
+
+    async fn prepare(&self, image: &ImageConfig, own: OwnFiles) -> io::Result<Arc<Launch>> {
         let working_dir = command_line::working_directory(&self.config, defaults(image));
         let plan = self.plan.clone();
         let name_files = self.name_files.clone();
+        let is_toolbox = self.is_toolbox;
         let archive = image.files.clone();
         let volumes = self.volumes.clone();
         let threads = self.threads.clone();
@@ -268,8 +306,14 @@ impl Container {
         let writer: Arc<dyn Writer> = self.account.clone();
         let files = self.threads.run(move || {
             let _alone = materialising.lock();
-            let files = fs::materialise(&plan, &working_dir, &own, archive.as_deref())?;
-            name_files.write(&plan, &files, &own)?;
+            let mut files = fs::materialise(&plan, &working_dir, &own.directory, archive.as_deref())?;
+            name_files.write(&plan, &mut files, &own)?;
+            if is_toolbox {
+                fs::furnish(&files, &own.directory);
+            }
+            if let Some(scratch) = &own.scratch {
+                scratch.mark_complete();
+            }
             volumes.mount(&files, &own, &threads, &writer).map(|volumes| (files, volumes))
         });
         let (files, volumes) = Owner::NODE.poll(files).await?;
@@ -333,6 +377,10 @@ impl Container {
             self.sessions.push(if self.config.tty { Source::Stdout } else { Source::Stderr }, &line);
         }
         self.log.close().await;
+        if !matches!(ended, Termination::Code(0)) {
+            // Support bundles and termination messages read the files of containers that have failed.
+            self.log.flush().await;
+        }
     }
 
     /// The last step of its end: records it in its files, its state and on disk. The caller sends the event.
@@ -345,9 +393,20 @@ impl Container {
         };
         let records = records.clone();
         let account = self.account.clone();
+        let volumes = self.volumes.clone();
+        let scratch = self.scratch.get().cloned();
+        let log = self.config.runs_to_completion.then(|| self.log.clone());
         let saved = tokio::task::spawn_blocking(move || {
+            if let Some(surplus) = scratch.and_then(|scratch| volumes.spares.release(&scratch)) {
+                record::remove_tree(&surplus);
+            }
             records.remove_files(&record.id);
             account.release_files();
+            // The log comes first, so that no container is known to have ended without it.
+            if let Some(log) = log {
+                log.persist(|text| records.save_with_log(&record, text));
+            }
+            // The journal does not write the same record twice.
             records.save_container(&record)
         });
         if let Ok(Err(error)) = saved.await {

@@ -8,7 +8,9 @@ use std::path::Path;
 use sampan_cri::{DnsConfig, SandboxConfig, hosts_file};
 use sampan_util::bounded;
 
-use super::{MaterialisedFiles, Plan, inside};
+use super::materialise::create_mount_point;
+use super::plan::Entry;
+use super::{MaterialisedFiles, OwnFiles, Plan, inside};
 
 /// The names and contents of the files.
 #[derive(Clone, Debug)]
@@ -26,22 +28,37 @@ impl NameFiles {
     }
 
     /// Writes them before the container's first instance starts. They replace the image's files, but no mounted ones,
-    /// and are left out if `/etc` is in a volume; `own` is the container's private directory.
-    pub(crate) fn write(&self, plan: &Plan, files: &MaterialisedFiles, own: &Path) -> io::Result<()> {
+    /// and are left out if `/etc` is in a volume. A directory that may pass to another container gets only mount points.
+    pub(crate) fn write(&self, plan: &Plan, files: &mut MaterialisedFiles, own: &OwnFiles) -> io::Result<()> {
         let (mount, rest) = inside::locate(files, Path::new("/etc"))?;
         let etc = mount.host.join(rest);
-        if !etc.starts_with(own.canonicalize()?) || !fs::symlink_metadata(&etc)?.is_dir() {
+        let read_only = mount.read_only;
+        let private = own.directory.canonicalize()?;
+        if !etc.starts_with(&private) || !fs::symlink_metadata(&etc)?.is_dir() {
             return Ok(());
         }
+        let small_files = if own.scratch.is_some() { own.small_files.as_ref() } else { None };
         for (name, text) in &self.0 {
-            if plan.files.iter().any(|file| file.guest.strip_prefix("/etc/") == Some(name)) {
+            let guest = format!("/etc/{name}");
+            let path = etc.join(name);
+            let found = fs::symlink_metadata(&path);
+            if plan.files.iter().any(|file| file.guest == guest)
+                || found.as_ref().is_ok_and(fs::Metadata::is_dir)
+            {
                 continue;
             }
-            // The image may have a link here, which must not be followed.
-            match fs::remove_file(etc.join(name)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {}
-                _ => fs::File::create_new(etc.join(name))?.write_all(text.as_bytes())?,
-            }
+            let Some(small_files) = small_files else {
+                // The image may have a link here, which must not be followed.
+                if found.is_ok() {
+                    fs::remove_file(&path)?;
+                }
+                fs::File::create_new(&path)?.write_all(text.as_bytes())?;
+                continue;
+            };
+            let host = small_files.canonicalize()?.join(name);
+            fs::write(&host, text.as_bytes())?;
+            let point = create_mount_point(files, &Entry { guest, host, read_only }, &private)?;
+            files.mount_points.push(point);
         }
         Ok(())
     }

@@ -267,6 +267,10 @@ impl Handle {
     fn write_uncounted(&self, position: Position, bytes: &[u8]) -> io::Result<(usize, u64)> {
         let mut appends = self.appends.lock();
         let mut file = &*self.file;
+        if self.volume.max_length.is_some() {
+            let start = if let Position::At(offset) = position { offset } else { file.metadata()?.len() };
+            self.check_length(start.saturating_add(bytes.len() as u64))?;
+        }
         let must_append = position == Position::End;
         if *appends != must_append {
             rustix::fs::fcntl_setfl(file, rustix::fs::fcntl_getfl(file)? ^ OFlags::APPEND)?;
@@ -285,9 +289,18 @@ impl Handle {
         if count == 0 && !bytes.is_empty() { Err(ErrorKind::WriteZero.into()) } else { Ok((count, end)) }
     }
 
+    fn check_length(&self, length: u64) -> io::Result<()> {
+        if self.volume.max_length.is_some_and(|most| length > most) {
+            Err(Errno::FBIG.into())
+        } else {
+            Ok(())
+        }
+    }
+
     /// Truncates or extends a file. Blocking.
     pub(crate) fn resize(&self, length: u64) -> io::Result<()> {
         self.check_writable()?;
+        self.check_length(length)?;
         let _passage = self.volume.gate.pass();
         let Some((quota, _)) = &self.quota else { return self.file.set_len(length) };
         let mut change = quota.change();

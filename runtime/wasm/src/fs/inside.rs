@@ -66,6 +66,7 @@ pub(crate) fn writable_directory(
     if parent.volume.read_only {
         return Err(ErrorKind::ReadOnlyFilesystem.into());
     }
+    parent.volume.begin_change()?;
     if let Some(existing) = open(&parent, &rest.join("."), libc::O_DIRECTORY)? {
         return parent.adopt(existing);
     }

@@ -137,7 +137,7 @@ fn check_writable(preopen: &Preopen, own: &Path) -> io::Result<()> {
 }
 
 /// Opens a directory of the guest, and creates it and its parents unless they exist. No link leads out of its mount.
-fn create_directory(made: &MaterialisedFiles, guest: &Path, own: &Path) -> io::Result<fs::File> {
+pub(super) fn create_directory(made: &MaterialisedFiles, guest: &Path, own: &Path) -> io::Result<fs::File> {
     let (preopen, rest) = inside::locate(made, guest)?;
     let mount = preopen.open()?;
     let mut path = PathBuf::from(".");
@@ -152,7 +152,11 @@ fn create_directory(made: &MaterialisedFiles, guest: &Path, own: &Path) -> io::R
 }
 
 /// Creates an empty file where a single file is mounted, unless there is one.
-fn create_mount_point(made: &mut MaterialisedFiles, file: &Entry, own: &Path) -> io::Result<MountPoint> {
+pub(super) fn create_mount_point(
+    made: &mut MaterialisedFiles,
+    file: &Entry,
+    own: &Path,
+) -> io::Result<MountPoint> {
     let guest = Path::new(&file.guest);
     let (parent, name) = guest.parent().zip(guest.file_name()).ok_or(io::ErrorKind::IsADirectory)?;
     let directory = match create_directory(made, parent, own) {

@@ -11,6 +11,7 @@
 
 mod cached;
 mod etc;
+mod furnish;
 mod gate;
 mod handle;
 pub(crate) mod inside;
@@ -21,14 +22,17 @@ mod names;
 mod plan;
 mod preopen;
 mod quota;
+mod scratch;
 #[cfg(test)]
 mod testing;
 mod volume;
 
 pub(crate) use self::etc::NameFiles;
+pub(crate) use self::furnish::furnish;
 pub(crate) use self::handle::{FileKind, Handle, MAX_WRITE, Position};
 pub(crate) use self::materialise::materialise;
 pub(crate) use self::names::OpenFlags;
 pub(crate) use self::plan::{Kind, Plan, PlanError, plan};
 pub(crate) use self::preopen::{MaterialisedFiles, Preopen};
-pub(crate) use self::volume::{Volume, Volumes};
+pub(crate) use self::scratch::{Layout, Scratch};
+pub(crate) use self::volume::{OwnFiles, Volume, Volumes};

@@ -218,7 +218,7 @@ impl Handle {
 
     fn check_changeable(&self) -> io::Result<()> {
         self.check_directory()?;
-        if self.volume.read_only { Err(Errno::PERM.into()) } else { Ok(()) }
+        if self.volume.read_only { Err(Errno::PERM.into()) } else { self.volume.begin_change() }
     }
 
     /// A volume with a size is a file system of its own: programs copy files into it and out of it.

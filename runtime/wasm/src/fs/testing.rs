@@ -32,7 +32,8 @@ impl Volumes {
 
             fn report_full(&self, _: &VolumeLimit) {}
         }
-        self.mount(files, &files.preopens[0].host, &FileThreads::new().unwrap(), &(Arc::new(NoopWriter) as _))
-            .unwrap()
+        let own =
+            super::OwnFiles { directory: files.preopens[0].host.clone(), scratch: None, small_files: None };
+        self.mount(files, &own, &FileThreads::new().unwrap(), &(Arc::new(NoopWriter) as _)).unwrap()
     }
 }

@@ -16,11 +16,24 @@ use sampan_cri::VolumeLimit;
 use super::MaterialisedFiles;
 use super::gate::{Gate, Gates};
 use super::quota::{FileId, Quota, identity};
+use super::scratch::{Scratch, Spares};
 use crate::account::heap::Owner;
 use crate::account::{FileThreads, Writer};
 
 /// The least time between two events about a full claim.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+/// The most bytes of a file in [`OwnFiles::small_files`].
+const MAX_SMALL_FILE: u64 = 256 << 10;
+
+/// The places of a container's own files.
+pub(crate) struct OwnFiles {
+    /// Its private directory.
+    pub directory: PathBuf,
+    /// The same, if it may pass to another container.
+    pub scratch: Option<Arc<Scratch>>,
+    /// See [`sampan_cri::ContainerConfig::small_files`].
+    pub small_files: Option<PathBuf>,
+}
 
 /// The volumes of all containers of the node.
 #[derive(Default)]
@@ -30,6 +43,7 @@ pub(crate) struct Volumes {
     /// The regular files that containers have open, by their addresses.
     open: Mutex<HashMap<usize, OpenFile>>,
     pub gates: Gates,
+    pub spares: Spares,
 }
 
 struct OpenFile {
@@ -52,6 +66,10 @@ pub(crate) struct Volume {
     /// Its path on the node, without links.
     pub(super) path: Arc<Path>,
     pub(super) is_in_memory: bool,
+    /// The most bytes of each of its files.
+    pub(super) max_length: Option<u64>,
+    /// The private directory that it is in, if that may pass to another container.
+    scratch: Option<Arc<Scratch>>,
     node: Arc<Volumes>,
     writer: Arc<dyn Writer>,
     reported_at: Mutex<Option<Instant>>,
@@ -110,18 +128,21 @@ impl Volumes {
         path.ancestors().find_map(|directory| quotas.get(directory)).cloned()
     }
 
-    /// A volume for each preopened directory of a container whose own files are in `own`. Blocking.
+    /// A volume for each preopened directory of a container. Blocking.
     ///
     /// # Errors
     /// When a directory does not exist any more.
     pub(crate) fn mount(
         self: &Arc<Self>,
         files: &MaterialisedFiles,
-        own: &Path,
+        own: &OwnFiles,
         threads: &FileThreads,
         writer: &Arc<dyn Writer>,
     ) -> io::Result<Arc<[Arc<Volume>]>> {
-        let own_device = own.ancestors().find_map(|path| fs::metadata(path).ok()).map(|found| found.dev());
+        // The paths of mounts have no links.
+        let private = own.directory.canonicalize()?;
+        let small_files = own.small_files.as_deref().map(Path::canonicalize).transpose()?;
+        let own_device = fs::metadata(&private)?.dev();
         let directories =
             files.preopens.iter().filter(|preopen| !preopen.read_only).map(|preopen| &preopen.host);
         let sources =
@@ -131,7 +152,7 @@ impl Volumes {
         let volume = |path: &Path, read_only: bool, mounted_files: Vec<MountedFile>| {
             let device = fs::metadata(path)?.dev();
             let is_in_memory = crate::system::is_in_memory(path);
-            let is_local = is_in_memory || Some(device) == own_device;
+            let is_local = is_in_memory || device == own_device;
             io::Result::Ok(Arc::new(Volume {
                 threads: threads.clone(),
                 read_only,
@@ -141,6 +162,8 @@ impl Volumes {
                 mounted_files,
                 path: path.into(),
                 is_in_memory,
+                max_length: (small_files.as_deref() == Some(path)).then_some(MAX_SMALL_FILE),
+                scratch: if path.starts_with(&private) { own.scratch.clone() } else { None },
                 node: self.clone(),
                 writer: writer.clone(),
                 reported_at: Mutex::default(),
@@ -173,6 +196,11 @@ impl Volume {
     /// Its size and the bytes in use, if the size is enforced. Blocking.
     pub(crate) fn usage(&self) -> Option<(u64, u64)> {
         self.quota.as_ref().map(|quota| (quota.limit().bytes, quota.change().used()))
+    }
+
+    /// Must be called before a change of a name, and before a file is opened for writing.
+    pub(super) fn begin_change(&self) -> io::Result<()> {
+        self.scratch.as_ref().map_or(Ok(()), |scratch| scratch.begin_change())
     }
 
     pub(super) fn register(&self, file: &Arc<File>) {

@@ -1,17 +1,22 @@
 //! What the instances of a container share through the interfaces beyond WASI.
 
+use std::any::Any;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use sampan_cri::ContainerEvent;
 use tokio::sync::{OnceCell, broadcast};
+use tokio_util::task::TaskTracker;
 
 use super::lifecycle::Lifecycle;
 use super::problems::Problems;
 use super::program::{LoadError, Program, RunMode};
 use crate::mqtt::Publishers;
+
+/// How long a container's end waits for the embedding program to drop the states of its instances.
+const CUSTOM_STATES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compiles and links the guest that runs SQLite.
 pub(crate) type SqliteLoader =
@@ -32,19 +37,25 @@ pub(crate) struct HostState {
     pub publishers: Publishers,
     /// The lowest level of `wasi:logging` that they write, and when that was read.
     pub log_level: Mutex<Option<(usize, Instant)>>,
+    /// The interfaces of the embedding program that the container is granted.
+    pub custom: Vec<Arc<dyn Any + Send + Sync>>,
+    /// Counts the instances whose states for those interfaces are not dropped yet.
+    pub custom_states: TaskTracker,
     load_sqlite: SqliteLoader,
     sqlite: OnceCell<Arc<Program>>,
 }
 
 impl HostState {
-    /// The state for a container of this program; `None` if it has no triggers and imports none of these interfaces.
+    /// The state for a container of this program; `None` if it has no triggers, and can use none of these interfaces.
     pub(crate) fn of(
         program: &Arc<Program>,
         events: &broadcast::Sender<ContainerEvent>,
         load_sqlite: SqliteLoader,
+        custom: Vec<Arc<dyn Any + Send + Sync>>,
     ) -> Option<Arc<Self>> {
         let has_triggers = program.config.application.is_some() || matches!(program.run, RunMode::Reactor);
-        if !has_triggers && !program.components().any(|component| component.imports.any) {
+        if !has_triggers && custom.is_empty() && !program.components().any(|component| component.imports.any)
+        {
             return None;
         }
         // A handler has no instance before its first request, and gets no request before it is ready.
@@ -54,9 +65,21 @@ impl HostState {
             problems: Problems::new(events.clone()),
             publishers: Publishers::default(),
             log_level: Mutex::default(),
+            custom,
+            custom_states: TaskTracker::new(),
             load_sqlite,
             sqlite: OnceCell::new(),
         }))
+    }
+
+    /// Waits a moment for the states of the container's instances to be dropped, so that its successor finds the device free.
+    pub(crate) async fn await_custom_states(&self) {
+        self.custom_states.close();
+        if tokio::time::timeout(CUSTOM_STATES_TIMEOUT, self.custom_states.wait()).await.is_err() {
+            tracing::warn!(
+                "an interface of the embedding program still works for a container that has ended"
+            );
+        }
     }
 
     /// The guest that runs SQLite; the first call loads it.

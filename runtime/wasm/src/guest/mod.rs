@@ -5,7 +5,9 @@
 //! - [`instance`] creates stores and runs a command in one, and [`Instantiator`] creates short-lived instances;
 //! - [`HostState`] is what the instances of a container share through the interfaces beyond WASI.
 
+mod caller;
 pub(crate) mod candidates;
+mod custom_states;
 pub(crate) mod files;
 mod host_state;
 mod http;
@@ -17,6 +19,7 @@ pub(crate) mod problems;
 pub(crate) mod program;
 pub(crate) mod sockets;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,6 +29,8 @@ use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_http::p2::body::{HostOutgoingBody, StreamContext};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
+pub use self::caller::{Caller, Charge};
+pub(crate) use self::custom_states::CustomStates;
 use self::files::{CoreFiles, Files};
 pub(crate) use self::host_state::{HostState, SqliteLoadError, SqliteLoader};
 use self::http::Outgoing;
@@ -43,6 +48,13 @@ pub(crate) const P3_VERSION: &str = "0.3.0";
 /// How many host resources (streams, sockets, descriptors, requests) an instance may have at the same time.
 const MAX_RESOURCES: usize = 65_536;
 
+/// Why a guest has ended, given the payload of a panic in a host function.
+pub(crate) fn host_panic(payload: &(dyn Any + Send)) -> String {
+    let formatted = payload.downcast_ref::<String>().map(String::as_str);
+    let text = formatted.or_else(|| payload.downcast_ref::<&str>().copied());
+    format!("the host panicked while it ran this guest: {}", text.unwrap_or("no message"))
+}
+
 /// The state of a component's store.
 pub(crate) struct Guest {
     wasi: WasiCtx,
@@ -54,6 +66,8 @@ pub(crate) struct Guest {
     pub launch: Arc<Launch>,
     /// What it shares with the other instances of its container; see [`HostState::of`].
     pub host: Option<Arc<HostState>>,
+    /// Its state for each interface of the embedding program that it has called.
+    pub custom: Option<CustomStates>,
     /// The hooks of its HTTP requests.
     pub outgoing: Outgoing,
     /// What it holds.
@@ -94,6 +108,7 @@ impl Guest {
             http: WasiHttpCtx::new(),
             launch,
             host,
+            custom: None,
             outgoing,
             account,
             ports: Default::default(),

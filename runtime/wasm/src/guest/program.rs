@@ -49,7 +49,7 @@ pub(crate) enum RunMode {
 }
 
 /// Which of the interfaces beyond WASI a program imports.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(crate) struct Imports {
     pub any: bool,
     pub readiness: bool,
@@ -57,6 +57,8 @@ pub(crate) struct Imports {
     pub shutdown: bool,
     /// Whether it is the toolbox, which alone imports that interface.
     pub toolbox: bool,
+    /// The names of the embedding program's interfaces among them.
+    pub custom: Vec<&'static str>,
 }
 
 /// A linked image.

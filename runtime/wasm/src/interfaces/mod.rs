@@ -2,7 +2,7 @@
 //! generates its own bindings, and implements their `Host` traits for [`Guest`].
 //!
 //! [`INTERFACES`] lists them all. One is defined when an image that imports it is linked, so that other images do not
-//! pay for it.
+//! pay for it. A program that embeds sampan adds [`custom`] ones.
 //!
 //! Configuration, stores, objects and databases are files of the container, so volumes decide their content, lifetime
 //! and sharing. The SDK's clients of MQTT and Modbus are no interfaces of the node: they run in the guest, and other
@@ -11,6 +11,7 @@
 mod blobs;
 mod config;
 mod cpu;
+pub(crate) mod custom;
 mod device;
 mod lan;
 mod lifecycle;
@@ -24,6 +25,7 @@ mod toolbox;
 
 use wasmtime::component::{Component, HasSelf, Linker, LinkerInstance, Resource};
 
+use self::custom::CustomInterfaces;
 use crate::guest::Guest;
 use crate::guest::program::Imports;
 
@@ -109,19 +111,50 @@ const SQLITE: Define = define!(sqlite::bindings::spin::sqlite::sqlite);
 const CONFIG: Define = define!(config::bindings::wasi::config::store);
 const LOGGING: Define = define!(logging::bindings::wasi::logging::logging);
 
-/// Defines those of these interfaces that a component imports.
+/// The part of a name that compatible versions share: up to the first number that is not 0, or all of a pre-release.
+fn series(name: &str) -> &str {
+    let name = name.split('+').next().unwrap_or(name);
+    let Some((interface, version)) = name.split_once('@').filter(|(_, version)| !version.contains('-'))
+    else {
+        return name;
+    };
+    let mut end = interface.len();
+    for number in version.split('.') {
+        end += 1 + number.len();
+        if number != "0" {
+            break;
+        }
+    }
+    name.get(..end).unwrap_or(name)
+}
+
+/// The name and the definition of the node's own interface that serves an import. One of the SDK serves all compatible versions.
+fn find(import: &str) -> Option<(&'static str, Define)> {
+    let serves = |name: &str| name == import || name.starts_with("sampan:") && series(name) == series(import);
+    INTERFACES.iter().copied().find(|(name, _)| serves(name))
+}
+
+/// Defines those of these interfaces and of the custom ones that a component imports.
 ///
 /// # Errors
 /// When the linker has one of them already.
-pub(crate) fn define(linker: &mut Linker<Guest>, component: &Component) -> wasmtime::Result<Imports> {
+pub(crate) fn define(
+    linker: &mut Linker<Guest>,
+    component: &Component,
+    custom: &CustomInterfaces,
+) -> wasmtime::Result<Imports> {
     let mut imports = Imports::default();
     for (name, _) in component.component_type().imports(component.engine()) {
-        if let Some((_, define)) = INTERFACES.iter().find(|(known, _)| *known == name) {
+        if let Some((known, define)) = custom.find(name) {
             define(&mut linker.instance(name)?)?;
             imports.any = true;
-            imports.readiness |= name == READINESS;
-            imports.shutdown |= name == SHUTDOWN;
-            imports.toolbox |= name == TOOLBOX;
+            imports.custom.push(known);
+        } else if let Some((known, define)) = find(name) {
+            define(&mut linker.instance(name)?)?;
+            imports.any = true;
+            imports.readiness |= known == READINESS;
+            imports.shutdown |= known == SHUTDOWN;
+            imports.toolbox |= known == TOOLBOX;
         }
     }
     Ok(imports)
@@ -146,4 +179,29 @@ fn push_resource<T: Send + 'static, E>(
 /// The message for an interface whose WIT has `result<_, string>`. Errors become strings nowhere before this border.
 fn wit_error(error: impl std::error::Error) -> String {
     sampan_util::error::chain(&error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interface_of_the_sdk_serves_guests_of_its_other_patch_versions() {
+        let name = |import| find(import).map(|(name, _)| name);
+        assert_eq!(name("sampan:lifecycle/shutdown@0.1.1"), Some(SHUTDOWN));
+        assert_eq!(name("sampan:lifecycle/shutdown@0.2.0"), None);
+    }
+
+    #[test]
+    fn compatible_versions_are_of_one_series() {
+        for (name, expected) in [
+            ("a:b/c@1.2.3", "a:b/c@1"),
+            ("a:b/c@0.2.3+build-1", "a:b/c@0.2"),
+            ("a:b/c@0.0.3", "a:b/c@0.0.3"),
+            ("a:b/c@1.0.0-rc.1", "a:b/c@1.0.0-rc.1"),
+            ("a:b-c/d", "a:b-c/d"),
+        ] {
+            assert_eq!(series(name), expected);
+        }
+    }
 }

@@ -4,7 +4,11 @@
 //! There is no task and no open file per container: the thread that puts the first chunk into an empty
 //! queue starts a writer, which writes in batches and ends when the queue stays empty. The lines of a
 //! guest that logs steadily are buffered for longer: see [`pace`].
+//!
+//! The log of a run to completion can be *held*: it has no file until it is read, grows or gets old. If the run succeeds
+//! before that, the log goes to the node's journal, which costs the device a tenth of what a file does.
 
+mod collectors;
 mod format;
 mod pace;
 mod rotate;
@@ -23,6 +27,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+pub(crate) use self::collectors::Collectors;
 use self::format::Formatter;
 pub(crate) use self::format::Source;
 use self::pace::{FlushPacer, FlushTime};
@@ -37,6 +42,10 @@ const CAPACITY: usize = 512 << 10;
 const BATCH_TIME: Duration = Duration::from_millis(5);
 /// From how many bytes on formatted lines are written to the file.
 const WRITE_BYTES: usize = 64 << 10;
+
+/// The most bytes of a held log, and how long it is held. Its lines are lost if the node is killed meanwhile.
+const MAX_HELD_BYTES: usize = 8 << 10;
+const MAX_HELD_TIME: Duration = Duration::from_secs(10);
 
 /// The cost of a chunk in addition to its bytes, so that a guest that writes single bytes waits too.
 const OVERHEAD: usize = 64;
@@ -68,6 +77,8 @@ struct Writer {
     pace: FlushPacer,
     /// Whether a timer is set to write the buffer.
     has_timer: bool,
+    /// Whether all lines so far are kept from the file.
+    is_held: bool,
 }
 
 struct Shared {
@@ -105,6 +116,7 @@ impl Log {
                 buffer: Vec::new(),
                 pace: FlushPacer::new(flush_interval),
                 has_timer: false,
+                is_held: false,
             }),
             urgent: Notify::new(),
             written: Notify::new(),
@@ -121,9 +133,34 @@ impl Log {
         LogStream::new(self.clone(), source)
     }
 
-    /// Creates an empty file if there is none, so that readers find it.
+    /// Holds a log that has no lines yet, for at most `flush_interval`.
+    pub(crate) fn hold(&self, flush_interval: Duration) {
+        let mut writer = self.0.writer.lock();
+        writer.is_held = true;
+        self.write_later(&mut writer, flush_interval.min(MAX_HELD_TIME));
+    }
+
+    /// Creates an empty file if there is none and the log is not held, so that readers find it.
     pub(crate) fn touch(&self) {
-        self.0.writer.lock().file.touch();
+        let mut writer = self.0.writer.lock();
+        if !writer.is_held {
+            writer.file.touch();
+        }
+    }
+
+    /// Makes a closed log outlast a power cut. If it is held, `keep` gets its lines, and it gets a file only if that
+    /// fails. Blocking.
+    pub(crate) fn persist(&self, keep: impl FnOnce(Vec<u8>) -> std::io::Result<()>) {
+        let mut writer = self.0.writer.lock();
+        if writer.is_held && keep(writer.buffer.clone()).is_ok() {
+            writer.is_held = false;
+            writer.buffer = Vec::new();
+            return;
+        }
+        self.write_buffer(&mut writer);
+        if let Err(error) = writer.file.sync() {
+            tracing::debug!(path = %writer.file.path().display(), %error, "failed to sync container log");
+        }
     }
 
     /// Adds a complete line of the host (a trap's message) to the guest's error stream.
@@ -157,7 +194,7 @@ impl Log {
         }
     }
 
-    /// Writes the buffered lines to the file.
+    /// Writes the buffered lines to the file, those of a held log too.
     pub(crate) async fn flush(&self) {
         let log = self.clone();
         let written = self.0.blocking.spawn_blocking(move || log.write_buffer(&mut log.0.writer.lock()));
@@ -250,6 +287,9 @@ impl Log {
         if closed {
             writer.formatter.finish(&mut writer.buffer);
         }
+        if writer.is_held && writer.buffer.len() <= MAX_HELD_BYTES {
+            return closed;
+        }
         match writer.pace.batch(Instant::now(), SystemTime::now(), writer.buffer.len()) {
             FlushTime::After(delay) if !closed => self.write_later(writer, delay),
             FlushTime::After(_) | FlushTime::Now => self.write_buffer(writer),
@@ -279,6 +319,8 @@ impl Log {
     fn write_buffer(&self, writer: &mut Writer) {
         if !writer.buffer.is_empty() {
             self.append(writer);
+        } else if std::mem::take(&mut writer.is_held) {
+            writer.file.touch();
         }
         writer.buffer = Vec::new();
         writer.file.close_if_idle();
@@ -287,6 +329,7 @@ impl Log {
     /// Moves the buffer to the file. If the disk is full, lines are lost and the guest continues; that is logged once until a
     /// write succeeds again.
     fn append(&self, writer: &mut Writer) {
+        writer.is_held = false;
         match writer.file.append(&writer.buffer) {
             Ok(()) => self.0.lost.store(false, Ordering::Relaxed),
             Err(error) => {

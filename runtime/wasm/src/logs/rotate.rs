@@ -98,6 +98,14 @@ impl LogFile {
         Ok(())
     }
 
+    /// Syncs all files of the log, and the directories of its container, its pod and all pods.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        for path in self.rotated()?.iter().chain([&self.path]) {
+            File::open(path)?.sync_all()?;
+        }
+        self.path.ancestors().skip(1).take(3).try_for_each(sampan_util::file::sync_directory)
+    }
+
     /// Called after each batch. A file without new lines since the last call is closed, so that a
     /// silent container has no open file.
     pub(super) fn close_if_idle(&mut self) {
@@ -205,7 +213,7 @@ fn compress(path: &Path) -> io::Result<PathBuf> {
     let mut encoder = GzEncoder::new(partial.file(), Compression::fast());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?;
-    // Logs are not synced, because that would wear flash.
+    // The logs of running containers are not synced, because that would wear flash.
     partial.commit(Durability::Unsynced)?;
     fs::remove_file(path)?;
     Ok(whole)

@@ -260,6 +260,8 @@ impl Inner {
                     let inner = self.clone();
                     let load = async move { inner.module(digest, module).await };
                     let program = self.loading.join(Some(digest), load).await.map_err(cannot)?;
+                    self.check_grants(&program, &container.config)
+                        .map_err(|error| cannot(error.to_string()))?;
                     return Ok((program, command));
                 }
                 Some(Err(interpreter)) => {

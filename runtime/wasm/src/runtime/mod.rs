@@ -8,6 +8,7 @@ mod later_addresses;
 mod linked;
 mod node;
 mod self_test;
+mod short_logs;
 mod start;
 mod triggers;
 
@@ -15,8 +16,8 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -31,6 +32,7 @@ use sampan_engine::engine::Engines;
 use sampan_engine::layout::Layout;
 pub use sampan_engine::{ArtifactSource, ArtifactSourceError};
 use sampan_resources::limits;
+use sampan_store::journal::Journal;
 use tokio::sync::{broadcast, watch};
 use tokio_stream::wrappers::BroadcastStream;
 
@@ -41,8 +43,9 @@ use crate::account::{AbandonedThreads, Budget, GuestThreads, MemoryFiles, NodeAc
 use crate::container::{Container, Termination};
 use crate::fs::Volumes;
 use crate::handler::{HandlerAddresses, HandlerCall, HandlerSettings};
+use crate::interfaces::custom::CustomInterfaces;
 use crate::linker::Programs;
-use crate::logs::Rotation;
+use crate::logs::{Collectors, Rotation};
 use crate::messages::Sessions;
 use crate::net::{HostNetwork, PodConnectivity, PodNet};
 use crate::record::{ContainerRecord, Records, SandboxRecord};
@@ -53,9 +56,11 @@ const WASMTIME: &str = wasmtime_environ::VERSION;
 /// The runtime's configuration.
 #[derive(Clone)]
 pub struct RuntimeConfig {
-    /// Where records and containers' private files are kept.
+    /// Where containers' private files are kept.
     pub directory: PathBuf,
-    /// Where they go while the disk takes no new files.
+    /// Where records and the logs of short runs are kept.
+    pub journal: Arc<Journal>,
+    /// Where files and records go while the disk takes no new files.
     pub overflow: Option<crate::Overflow>,
     /// When logs are rotated.
     pub rotation: Rotation,
@@ -73,6 +78,10 @@ pub struct RuntimeConfig {
     pub tune_host: bool,
     /// What all guests together may have.
     pub budget: Budget,
+    /// How long an image must have run as baseline code before it is optimised.
+    pub optimise_after: Duration,
+    /// The interfaces of the program that embeds sampan.
+    pub interfaces: CustomInterfaces,
 }
 
 impl RuntimeConfig {
@@ -80,6 +89,7 @@ impl RuntimeConfig {
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         Self {
+            journal: Arc::new(Journal::new(directory.join("journal"))),
             directory,
             overflow: None,
             rotation: Rotation::default(),
@@ -90,6 +100,8 @@ impl RuntimeConfig {
             threads: std::thread::available_parallelism().map_or(1, usize::from),
             tune_host: true,
             budget: Budget::default(),
+            optimise_after: Duration::ZERO,
+            interfaces: CustomInterfaces::default(),
         }
     }
 }
@@ -124,6 +136,8 @@ struct Inner {
     programs: Programs,
     artifacts: Arc<dyn ArtifactSource>,
     records: Records,
+    /// Logs are held only once this is set.
+    collectors: OnceLock<Arc<Collectors>>,
     threads: GuestThreads,
     abandoned: AbandonedThreads,
     volumes: Arc<Volumes>,
@@ -159,14 +173,15 @@ impl WasmRuntime {
         engines: Engines,
         artifacts: Arc<dyn ArtifactSource>,
     ) -> Result<Self, RuntimeError> {
-        let records = Records::open(config.directory.clone(), config.overflow.clone())
-            .map_err(io_error("opening the runtime's directory"))?;
+        let records =
+            Records::open(config.directory.clone(), config.journal.clone(), config.overflow.clone())
+                .map_err(io_error("opening the runtime's directory"))?;
         let (sandboxes, containers) = records.load().map_err(io_error("reading the runtime's records"))?;
         let network = config.network.clone();
         let events = broadcast::channel(1024).0;
         let earlier_pods = containers.iter().map(|record| record.pod().uid.clone()).collect();
         let sessions = Sessions::open(config.directory.join("messages"), earlier_pods, events.clone());
-        let programs = Programs::new(&engines)
+        let programs = Programs::new(&engines, config.interfaces.clone())
             .map_err(|error| RuntimeError::Start { why: format!("wasmtime: {error:#}") })?;
         let threads =
             GuestThreads::start(config.threads).map_err(io_error("starting the guests' threads"))?;
@@ -196,6 +211,7 @@ impl WasmRuntime {
             programs,
             artifacts,
             records,
+            collectors: OnceLock::new(),
             threads,
             abandoned: AbandonedThreads::default(),
             volumes: Arc::default(),
@@ -403,10 +419,7 @@ impl ContainerRuntime for WasmRuntime {
         let id = id.clone();
         self.inner
             .blocking("removing a sandbox", move || {
-                for container in &gone {
-                    records.remove_container(container);
-                }
-                records.remove_sandbox(&id);
+                records.remove(&gone, Some(&id));
                 Ok(())
             })
             .await
@@ -452,7 +465,7 @@ impl ContainerRuntime for WasmRuntime {
         let id = id.clone();
         self.inner
             .blocking("removing a container", move || {
-                records.remove_container(&id);
+                records.remove(&[id], None);
                 Ok(())
             })
             .await
@@ -545,14 +558,13 @@ impl ContainerRuntime for WasmRuntime {
         }
     }
 
-    async fn flush_log(&self, id: &ContainerId) {
-        if let Ok(container) = self.inner.container(id) {
-            container.log.flush().await;
-        }
+    async fn flush_log(&self, id: &ContainerId) -> Option<PathBuf> {
+        self.inner.flush_log(id).await
     }
 
     fn own_files(&self, id: &ContainerId) -> Option<PathBuf> {
-        Some(self.inner.records.files_of(id))
+        let scratch = self.inner.container(id).ok().and_then(|container| container.scratch_directory());
+        Some(scratch.unwrap_or_else(|| self.inner.records.files_of(id)))
     }
 
     fn unlinked_usage(&self, directory: &Path) -> (u64, u64) {
@@ -561,6 +573,10 @@ impl ContainerRuntime for WasmRuntime {
 
     fn limit_volume(&self, directory: &Path, limit: Option<VolumeLimit>) {
         self.inner.volumes.limit(directory, limit);
+    }
+
+    fn left_messages(&self) -> Vec<std::path::PathBuf> {
+        self.inner.sessions.left_directories()
     }
 
     fn hold_writes(&self, directory: &Path) -> std::io::Result<Box<dyn Send>> {

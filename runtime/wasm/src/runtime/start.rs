@@ -24,6 +24,7 @@ use crate::fs::{Kind, NameFiles, Plan, plan};
 use crate::guest::program::{LoadError, Program};
 use crate::guest::{HostState, Instantiator, SqliteLoader};
 use crate::handler::{Handler, listen};
+use crate::interfaces::custom::NotGranted;
 use crate::logs::Log;
 use crate::net::PodNet;
 use crate::record::ContainerRecord;
@@ -102,6 +103,8 @@ impl Inner {
         let net = net.map_err(io_error("opening the pod's network namespace"))?;
         host_ports::check(&config).map_err(|error| RuntimeError::Invalid { why: chain(&error) })?;
         let program = self.program(&config).await?;
+        let granted = self.check_grants(&program, &config);
+        granted.map_err(|error| RuntimeError::Invalid { why: format!("image {}: {error}", config.image) })?;
         let (plan, name_files, threads) = self.inspect(&sandbox.config, &config).await?;
         let records = self.records.clone();
         let of_pod = sandbox.config.log_directory.clone();
@@ -125,7 +128,12 @@ impl Inner {
         let records = self.records.clone();
         let saved = record.clone();
         self.blocking("recording a container", move || records.save_container(&saved)).await?;
-        let host = HostState::of(&program, &self.events, self.sqlite_loader());
+        let host = HostState::of(
+            &program,
+            &self.events,
+            self.sqlite_loader(),
+            self.config.interfaces.granted(&config),
+        );
         let making = ContainerParts {
             record,
             net,
@@ -133,13 +141,24 @@ impl Inner {
             components: program.components().count(),
             plan,
             name_files,
+            is_toolbox: program.imports.toolbox,
             threads,
             volumes: self.volumes.clone(),
             account,
         };
         let linked = Arc::new(LinkedContainer::new(Container::new(config, making), host, program));
-        self.tables.lock().containers.insert(id.clone(), ContainerEntry::Current(linked));
+        self.tables.lock().containers.insert(id.clone(), ContainerEntry::Current(linked.clone()));
+        self.hold_log(&linked.container).await;
         Ok(id)
+    }
+
+    /// Checks that a container is granted the embedding program's interfaces that a program imports.
+    pub(super) fn check_grants(
+        &self,
+        program: &Arc<Program>,
+        config: &ContainerConfig,
+    ) -> Result<(), NotGranted> {
+        program.components().try_for_each(|one| self.config.interfaces.check(&one.imports.custom, config))
     }
 
     /// Plans a container's files, on its own threads: its mounts may hang.
@@ -220,7 +239,14 @@ impl Inner {
         let artifacts = self.artifacts.clone();
         let inner = Arc::downgrade(self);
         let program = Arc::downgrade(program);
+        let delay = self.config.optimise_after;
         sampan_util::spawn(async move {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+                if program.strong_count() == 0 {
+                    return;
+                }
+            }
             let replaced = artifacts.optimised(&id).await.map_err(LoadError::from).and_then(|optimised| {
                 let Some(inner) = inner.upgrade() else { return Ok(()) };
                 let Some(program) = program.upgrade() else { return Ok(()) };
@@ -454,6 +480,9 @@ impl Inner {
     }
 
     async fn ended(self: &Arc<Self>, id: &ContainerId, linked: &LinkedContainer, ended: Termination) {
+        if let Some(host) = &linked.host {
+            host.await_custom_states().await;
+        }
         linked.finish(ended, &self.records).await;
         let container = &linked.container;
         let workload = Workload::of(&container.record().pod().namespace, &container.config);

@@ -41,6 +41,10 @@ pub(super) fn is_in_memory(_: &Path) -> bool {
     false
 }
 
+pub(super) fn watch_listings(_: &Path) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 pub(super) fn open_without_links(directory: &Path) -> io::Result<File> {
     let open = |parent, name| cap_primitives::fs::open_dir_nofollow(&parent, Path::new(name));
     directory.strip_prefix("/").map_err(io::Error::other)?.iter().try_fold(File::open("/")?, open)

@@ -90,8 +90,8 @@ impl Callee {
         let container = &self.component.container;
         let ended =
             CpuMetered::new(AssertUnwindSafe(self.attempt(&input)).catch_unwind(), &container.account).await;
-        let panicked = |_| Err((Outcome::Failed, "the host panicked while it ran this guest".to_owned()));
-        let Err((outcome, why)) = ended.unwrap_or_else(panicked) else { return Outcome::Handled };
+        let ended = ended.unwrap_or_else(|panic| Err((Outcome::Failed, crate::guest::host_panic(&*panic))));
+        let Err((outcome, why)) = ended else { return Outcome::Handled };
         let occasion = match &input {
             Input::Cron(_) => "a cron event".to_owned(),
             Input::Message(_, message) => format!("a message from {:?}", message.topic),

@@ -23,6 +23,10 @@ struct Gated {
 
 impl Gated {
     fn new() -> Self {
+        Self::optimising_after(Duration::ZERO)
+    }
+
+    fn optimising_after(optimise_after: Duration) -> Self {
         let (folder, engines) = (tempfile::tempdir().unwrap(), Engines::new().unwrap());
         fs::write(folder.path().join("gate"), "").unwrap();
         let script =
@@ -35,8 +39,11 @@ impl Gated {
         ];
         let compiler = process("/bin/sh", [shell, own_arguments()].concat(), MEMORY);
         let store = ImageStore::open(&folder.path().join("images"), engines.clone(), compiler).unwrap();
-        let mut config =
-            RuntimeConfig { tune_host: false, ..RuntimeConfig::new(folder.path().join("runtime")) };
+        let mut config = RuntimeConfig {
+            tune_host: false,
+            optimise_after,
+            ..RuntimeConfig::new(folder.path().join("runtime"))
+        };
         config.handlers.max_reuse = 1;
         let node = Node::around(WasmRuntime::new(config, engines, Arc::new(store.clone())).unwrap());
         Self { node, store, folder }
@@ -118,4 +125,25 @@ async fn a_module_that_the_baseline_compiler_refuses_is_optimised_first() {
     let image = gated.import(&wat::parse_str(text::core("", "(return_call $exit (i32.const 5))")).unwrap());
     assert_eq!(gated.tier(&image).await, Tier::Optimised);
     assert_eq!(gated.node.pod("127.42.61.3").await.run(container(&image)).await.1.code, 5);
+}
+
+#[tokio::test]
+async fn with_a_delay_only_a_module_that_still_runs_is_optimised() {
+    let gated = Gated::optimising_after(Duration::from_secs(3));
+    gated.open();
+    let pod = gated.node.pod("127.42.61.4").await;
+    let replaced = gated.import(&wat::parse_str(text::core("", "(call $exit (i32.const 5))")).unwrap());
+    gated.store.library().import("test/replaced", &gated.folder.path().join("large.wasm")).unwrap();
+    assert_eq!(pod.run(container(&replaced)).await.1.code, 5);
+
+    let mut staying = container(&gated.import(&wat::parse_str(text::spinner()).unwrap()));
+    staying.resources.cpu_limit_millis = Some(10);
+    let (image, begun) = (staying.image_id.clone(), Instant::now());
+    pod.start(staying).await;
+    while gated.tier(&image).await == Tier::Baseline {
+        assert!(begun.elapsed() < TEST_TIMEOUT, "the module keeps its baseline code");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(begun.elapsed() >= Duration::from_secs(3));
+    assert_eq!(gated.tier(&replaced).await, Tier::Baseline);
 }

@@ -216,6 +216,23 @@ fn an_image_from_docker_save_is_imported() {
 }
 
 #[test]
+fn a_trial_selects_by_the_name_and_leaves_it_alone() {
+    let place = Fixture::new();
+    let layout = Layout::new();
+    let named = |number: u32, name: &str| {
+        with(layout.artifact(&module(number)), &json!({"annotations": {"io.containerd.image.name": name}}))
+    };
+    layout.index(&[named(1, "x.io/app:v1"), named(2, "x.io/app:v2")]);
+    let old = place.import("x.io/app:v2", &place.file("old.wasm", &module(3))).unwrap();
+
+    let (tried, provisional) = place.library.import_on_trial("x.io/app:v2", layout.path()).unwrap();
+    assert_eq!(tried.module.digest, Digest::of(&module(2)));
+    assert_eq!(place.library.find("x.io/app:v2").unwrap().unwrap().info.id, old.info.id);
+    // An interrupted trial leaves no name that the next one would not remove.
+    assert_eq!(place.library.import_on_trial("x.io/app:v2", layout.path()).unwrap().1, provisional);
+}
+
+#[test]
 fn the_image_for_webassembly_is_chosen_from_many() {
     let place = Fixture::new();
     let layout = Layout::new();

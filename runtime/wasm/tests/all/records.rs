@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sampan_cri::{ContainerRuntime as _, ContainerState};
+use sampan_cri::{ContainerRuntime as _, ContainerState, SandboxId};
 use sampan_images::Flavor;
 
 use super::node::{Node, container};
@@ -39,14 +39,36 @@ async fn containers_of_an_earlier_run_are_listed_with_how_they_ended() {
     assert!(back.restarted().runtime.list_containers(None).await.unwrap().is_empty());
 }
 
+/// The records of an ended container and its sandbox, as version 0.6 wrote them.
+const SANDBOX_OF_0_6: &str = r#"{"id":"s","config":{"pod":{"namespace":"shop","name":"till","uid":"u"},
+"attempt":0,"hostname":"till","addresses":["10.42.1.2"],"host_network":false,"log_directory":"/logs","host_aliases":[],
+"dns":{"servers":["10.43.0.10"],"searches":["cluster.local"],"options":["ndots:5"]},"linux":{"handler":"","host_pid":false,
+"host_ipc":false,"shares_processes":false,"privileged":false,"sysctls":{},"own_users":false,"root_id":null,"full_name":null,
+"cgroup":null}},"created_at":1798901321362}"#;
+const CONTAINER_OF_0_6: &str = r#"{"id":"c","sandbox":"s","pod":{"namespace":"shop","name":"till","uid":"u"},
+"name":"c","attempt":0,"image":"sampan/toolbox","image_id":"sha256:ba","created_at":1798901313190,"log_path":"/logs/c/0.log",
+"exit":{"code":143,"reason":"Error","message":"","started_at":1798901313226,"finished_at":1798901359879}}"#;
+
 #[tokio::test]
-async fn an_incomplete_record_is_ignored_and_the_node_starts() {
+async fn the_files_of_version_0_6_serve_until_their_containers_are_removed_and_incomplete_ones_are_ignored() {
     let node = Node::new();
-    node.pod("127.42.3.1").await;
-    std::fs::write(node.path("runtime/containers/torn.json"), "{\"id\":").unwrap();
-    std::fs::write(node.path("runtime/containers/half.tmp"), "").unwrap();
-    let back = node.restarted();
-    assert!(back.runtime.list_containers(None).await.unwrap().is_empty());
-    assert_eq!(back.runtime.list_sandboxes().await.unwrap().len(), 1);
-    assert_eq!(std::fs::read_dir(node.path("runtime/containers")).unwrap().count(), 0);
+    for (kind, record) in [("sandboxes", SANDBOX_OF_0_6), ("containers", CONTAINER_OF_0_6)] {
+        let directory = node.path("runtime").join(kind);
+        std::fs::create_dir(&directory).unwrap();
+        std::fs::write(directory.join(format!("{}.json", &kind[..1])), record).unwrap();
+        std::fs::write(directory.join("torn.json"), "{\"id\":").unwrap();
+        std::fs::write(directory.join("half.tmp"), "").unwrap();
+    }
+    // The files stay, for the next start and for a return to that version.
+    for _ in 0..2 {
+        let back = node.restarted();
+        assert_eq!(std::fs::read_dir(node.path("runtime/containers")).unwrap().count(), 1);
+        let [status] = &back.runtime.list_containers(None).await.unwrap()[..] else { panic!() };
+        assert!(matches!(&status.state, ContainerState::Exited(exit) if exit.code == 143), "{status:?}");
+        let [sandbox] = &back.runtime.list_sandboxes().await.unwrap()[..] else { panic!() };
+        assert_eq!(sandbox.id, status.sandbox);
+    }
+    node.restarted().runtime.remove_sandbox(&SandboxId("s".to_owned())).await.unwrap();
+    assert!(node.restarted().runtime.list_containers(None).await.unwrap().is_empty());
+    assert!(!node.path("runtime/containers").exists() && !node.path("runtime/sandboxes").exists());
 }

@@ -13,6 +13,8 @@ const SOURCES: &[&str] = &[
     include_str!("releases.yaml"),
     include_str!("sitereleases.yaml"),
     include_str!("sites.yaml"),
+    include_str!("snapshotfiles.yaml"),
+    include_str!("snapshotschedules.yaml"),
 ];
 
 /// Reads the definitions.

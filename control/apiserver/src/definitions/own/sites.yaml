@@ -48,10 +48,14 @@ spec:
                   description: How many of its nodes are online, such as 1/2.
                 health:
                   type: string
-                  description: Ready, NotReady or Failed, by its nodes, workloads and pods; Unknown while no node is online.
+                  description: Failed, NotReady or Degraded by its worst problem, or else Ready; Unknown while no node is online.
                 message:
                   type: string
-                  description: What is wrong.
+                  description: Its worst problems, and the cure of the first.
+                problems:
+                  type: array
+                  description: Its first 20 problems, each with its severity, reason, object, time, message and cure.
+                  items: {type: object, x-kubernetes-preserve-unknown-fields: true}
                 release:
                   type: string
                   description: NAME:VERSION of each Release that runs there.
@@ -73,7 +77,7 @@ spec:
                   description: Near or Reached, if that holds for a node's data cap.
                 conditions:
                   type: array
-                  description: Ready follows the health. Stalled is present while that is Failed.
+                  description: Ready is true while the health is Ready or Degraded. Stalled is present while that is Failed.
                   items:
                     type: object
                     properties:

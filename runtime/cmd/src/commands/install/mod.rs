@@ -2,6 +2,7 @@
 //! the root file system of another machine.
 
 mod compile;
+pub(super) mod factory;
 mod inventory;
 mod kept;
 mod options;
@@ -76,6 +77,9 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     refuse_move(&machine, &service, &given)?;
     follow(&machine, &service, &mut options)?;
     let program = machine.own_program()?;
+    if let Some(bundle) = factory::take_bundle(&machine, &service, &mut options)? {
+        factory::keep_bundle(&machine, &bundle)?;
+    }
     // Only an init system that runs is sure to be on the final machine. The compiler must have that to itself.
     let is_idle = machine.is_init_running() && !machine.is_service_running();
     // Compiling waits until the data directory has its owner.

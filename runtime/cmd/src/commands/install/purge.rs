@@ -2,18 +2,17 @@
 //! Linux pods, CNI files, mounts, secrets in memory, and the changes to the network and to kernel settings.
 
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use sampan_kubelet::paths::{memory_directories, remove_tree};
 use sampan_upgrade::{Directory, control};
 
 use super::Machine;
 use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
-use sampan_base::system::{mounts_below, unmount};
+use sampan_base::system::mounts_below;
 use sampan_config::installed::InstalledService;
+use sampan_node::leftovers;
 use sampan_node::linux::{self, installed::Installed};
 
 /// Refuses to delete a data directory that is uncertain or not mounted, or has files or mounts of others. Changes nothing.
@@ -38,7 +37,7 @@ pub(super) fn check(machine: &Machine, service: &InstalledService) -> Result<(),
             held.join(name).display()
         )));
     }
-    let of_pods = if machine.is_this() { mounts_of_pods(data_dir) } else { Vec::new() };
+    let of_pods = if machine.is_this() { leftovers::mounts_of_pods(data_dir) } else { Vec::new() };
     match mounts_below(&held).into_iter().find(|mount| !of_pods.contains(mount)) {
         Some(mount) => Err(CommandError::new(format!(
             "{} is mounted, and its files would be deleted as well: unmount it, or uninstall without --purge",
@@ -68,11 +67,7 @@ pub(super) fn clean_up(machine: &Machine, data_dir: &Path) -> Result<(), Command
         return Ok(());
     }
     sampan_process::start_record::clear(data_dir);
-    unmount_all(mounts_of_pods(data_dir))?;
-    for directory in memory_directories(&data_dir.join("kubelet")) {
-        unmount_all(mounts_below(&directory))?;
-        remove_tree(&directory).with_context(|| format!("{} cannot be removed", directory.display()))?;
-    }
+    leftovers::remove(data_dir)?;
     // These end with the next boot anyway, so a failure does not keep the data.
     let warn = |what: &str, result: io::Result<()>| {
         if let Err(error) = result {
@@ -84,17 +79,6 @@ pub(super) fn clean_up(machine: &Machine, data_dir: &Path) -> Result<(), Command
     Ok(())
 }
 
-/// The directory with the pods' volumes.
-/// Only a service of root mounts volumes. Another user's link must not lead to the machine's own mounts.
-fn mounts_of_pods(data_dir: &Path) -> Vec<PathBuf> {
-    let is_roots = |name: &str| data_dir.join(name).symlink_metadata().is_ok_and(|file| file.uid() == 0);
-    if is_roots("kubelet") && is_roots("kubelet/pods") {
-        mounts_below(&data_dir.join("kubelet/pods"))
-    } else {
-        Vec::new()
-    }
-}
-
 /// Removes the socket unless another kubelet listens on it, and then its directories if they are empty.
 fn remove_device_plugin_socket(directory: &Path) {
     let socket = directory.join("kubelet.sock");
@@ -103,14 +87,6 @@ fn remove_device_plugin_socket(directory: &Path) {
     if is_dead && std::fs::remove_file(socket).is_ok() {
         drop(directory.ancestors().take(2).try_for_each(std::fs::remove_dir));
     }
-}
-
-fn unmount_all(mounts: Vec<PathBuf>) -> Result<(), CommandError> {
-    // Later mounts may be inside earlier ones.
-    for mount in mounts.into_iter().rev() {
-        unmount(&mount).with_context(|| format!("failed to unmount {}", mount.display()))?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -117,6 +117,8 @@ mod tests {
                 let args = NewArgs { folder: folder.clone(), lang, template };
                 run(&args).unwrap();
                 assert!(run(&args).unwrap_err().to_string().contains("already exists"));
+                let mut expected = [expected, &["PersistentVolumeClaim"]].concat();
+                expected.sort_unstable();
                 assert_eq!(kinds(&folder), expected, "{args:?}");
             }
         }

@@ -5,7 +5,7 @@ use sampan_config::args::{Language, Template};
 /// The text of a file in `templates/`.
 macro_rules! text {
     ($path:literal) => {
-        include_str!(concat!("../../../templates/", $path))
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/templates/", $path))
     };
 }
 
@@ -15,6 +15,9 @@ macro_rules! interface {
         include_str!(concat!("../../../../../sdk/wit/deps/", $name))
     };
 }
+
+mod js;
+mod python;
 
 /// The path of a file in a project, and its text with placeholders such as `{name}`.
 type File = (&'static str, &'static str);
@@ -33,6 +36,8 @@ struct Code {
     world: &'static str,
     /// The end of `build.sh`, if that allows the reuse of instances.
     reuse: &'static str,
+    /// The last volume mounts of an HTTP handler.
+    mounts: &'static str,
     /// The README's section on files, packages, databases and requests.
     growing: &'static str,
 }
@@ -104,8 +109,8 @@ pub(super) fn files(
         Language::Rust => rust(or_http),
         Language::C => c(template),
         Language::Go => go(or_http),
-        Language::Js => js(or_http),
-        Language::Python => python(or_http),
+        Language::Js => js::code(or_http),
+        Language::Python => python::code(or_http),
     };
     // Python has no client of its own for HTTPS.
     let client = match language {
@@ -126,13 +131,19 @@ pub(super) fn files(
         ("{dependencies}", code.dependencies),
         ("{world}\n", world.as_str()),
         ("# {reuse}\n", code.reuse),
+        ("# {mounts}\n", code.mounts),
         ("{name}", name),
         (WASI_VERSION, wasi_version),
     ];
     let fill =
         |text: &str| values.iter().fold(text.to_owned(), |text, (key, value)| text.replace(key, value));
-    let texts = code.files.into_iter().chain(COMMON).chain([("app.yaml", manifest)]);
-    let texts = texts.map(|(path, text)| (path, fill(text).into_bytes()));
+    let manifest = [manifest, text!("claim.yaml")].concat();
+    let texts = code.files.into_iter().chain(COMMON).chain([("app.yaml", manifest.as_str())]);
+    // The support code is the same in all projects, and its own format strings are no placeholders.
+    let texts = texts.map(|(path, text)| {
+        let text = if path.starts_with("support/") { text.to_owned() } else { fill(text) };
+        (path, text.into_bytes())
+    });
     texts.chain(code.types.map(|bytes| ("component-type.bin", bytes.to_vec()))).collect()
 }
 
@@ -249,90 +260,6 @@ fn go(template: Template) -> Code {
                 ("build.sh", text!("go/build-job.sh")),
             ]);
             code.types = Some(RUN_TYPES);
-        }
-    }
-    code
-}
-
-fn js(template: Template) -> Code {
-    let mut code = Code {
-        files: vec![
-            ("build.sh", text!("js/build.sh")),
-            ("package.json", text!("js/package.json")),
-            ("support/bundle.js", text!("js/support/bundle.js")),
-            ("support/database.js", text!("js/support/database.js")),
-            ("support/errors.js", text!("js/support/errors.js")),
-            ("support/positions.js", text!("js/support/positions.js")),
-        ],
-        module: "app.wasm",
-        growing: text!("readme/js.md"),
-        ..Code::default()
-    };
-    code.files.extend(INTERFACES);
-    match template {
-        Template::Http => {
-            code.files.extend([
-                ("app.js", text!("js/http.js")),
-                ("support/entry.js", text!("js/support/entry-http.js")),
-                ("support/server.js", text!("js/support/server.js")),
-            ]);
-            code.files.extend(HTTP_INTERFACES);
-            code.world = HTTP_WORLD;
-        }
-        Template::Messages => {
-            code.files.extend([
-                ("app.js", text!("js/messages.js")),
-                ("support/entry.js", text!("js/support/entry-messages.js")),
-                MESSAGING_INTERFACE,
-            ]);
-            code.world = MESSAGES_WORLD;
-        }
-        Template::Job => {
-            code.files.extend([
-                ("app.js", text!("js/job.js")),
-                ("support/entry.js", text!("js/support/entry-job.js")),
-                COMMAND_INTERFACE,
-            ]);
-            code.world = JOB_WORLD;
-        }
-    }
-    code
-}
-
-fn python(template: Template) -> Code {
-    let mut code = Code {
-        files: vec![
-            ("build.sh", text!("python/build.sh")),
-            ("requirements.txt", text!("python/requirements.txt")),
-            ("support/__init__.py", text!("python/support/__init__.py.txt")),
-            ("support/bodies.py", text!("python/support/bodies.py.txt")),
-            ("support/database.py", text!("python/support/database.py.txt")),
-            ("support/entry.py", text!("python/support/entry.py.txt")),
-            ("support/https.py", text!("python/support/https.py.txt")),
-            ("support/sources.py", text!("python/support/sources.py.txt")),
-        ],
-        module: "app.wasm",
-        growing: text!("readme/python.md"),
-        ..Code::default()
-    };
-    code.files.extend(INTERFACES);
-    code.files.extend(HTTP_INTERFACES);
-    match template {
-        Template::Http => {
-            code.files.extend([
-                ("app.py", text!("python/http.py.txt")),
-                ("support/wsgi.py", text!("python/support/wsgi.py.txt")),
-            ]);
-            code.world = HTTP_WORLD;
-            code.reuse = text!("reuse.txt");
-        }
-        Template::Messages => {
-            code.files.extend([("app.py", text!("python/messages.py.txt")), MESSAGING_INTERFACE]);
-            code.world = MESSAGES_WORLD;
-        }
-        Template::Job => {
-            code.files.extend([("app.py", text!("python/job.py.txt")), COMMAND_INTERFACE]);
-            code.world = JOB_WORLD;
         }
     }
     code

@@ -4,7 +4,7 @@ import { Connection } from "fermyon:spin/sqlite@2.0.0";
 export class Database {
   #connection;
 
-  // Opens the file LABEL.db in /var/lib/sqlite. Do that in the handler: the top level of a file runs during the build.
+  // Opens the file LABEL.db in /var/lib/sqlite.
   constructor(label = "default") {
     this.#connection = checked(() => Connection.open(label));
   }

@@ -1,32 +1,78 @@
-// Makes errors name the files and lines of the sources instead of the bundle's.
-import { toSourcePositions } from "./positions.js";
+// Makes errors name the files and lines of the sources instead of the bundle's, and logs those that nothing catches.
+import { format } from "node:util";
 
+const MAX_CAUSES = 10;
+
+let positions;
+
+// Replaces each `entry.js:LINE:COLUMN` in a text with the source file and its line.
+function toSourcePositions(text) {
+  // build/positions.js appends this function.
+  positions ??= bundlePositions();
+  return text.replace(/(?<![\w/.-])(?:\.?\/)?entry\.js:(\d+):(\d+)/g, (position, line, column) => {
+    const encoded = positions.lines[line - 1];
+    if (!encoded) return position;
+    const entries = encoded.split(" ").map((entry) => entry.split(",").map(Number));
+    const [, source, sourceLine] = entries.findLast(([start]) => start < column) ?? entries[0];
+    return `${positions.sources[source]}:${sourceLine}`;
+  });
+}
+
+// The lines of the engine's stack, except those of this directory and of the code that jco adds.
+function ownFrames(stack) {
+  const frames = toSourcePositions(stack).split("\n");
+  const own = frames.filter((frame) => frame && !/@(support\/|entry\.js:|node_modules\/@bytecodealliance\/)/.test(frame));
+  // The engine puts the names of all enclosing functions first, and ends that of an anonymous one with `<`.
+  return own.map((frame) => frame.replace(/^(?:[^@]*[/<])?([^@]*)@/, "$1@"));
+}
+
+// As in Node.js, a stack begins with the error's message.
 const stack = Object.getOwnPropertyDescriptor(Error.prototype, "stack");
 Object.defineProperty(Error.prototype, "stack", {
   ...stack,
   get() {
-    // bundle.js appends this function.
-    return toSourcePositions(stack.get.call(this), bundleSourceMap());
+    const heading = Error.prototype.toString.call(this);
+    return [heading, ...ownFrames(stack.get.call(this))].join("\n    ");
   },
 });
 
-// Writes an error to the log, with its stack and its causes.
-export function report(error) {
+// Returns the message and the stack of an error, and of its causes.
+function describe(error) {
   const causes = [];
-  for (let cause = error; cause !== undefined && causes.length < 10; cause = cause?.cause) {
-    causes.push([String(cause), ...ownFrames(cause)].join("\n    "));
+  for (let cause = error; cause !== undefined && causes.length < MAX_CAUSES; cause = cause?.cause) {
+    causes.push(describeOne(cause));
   }
-  console.error(causes.join("\nCaused by: ") || "undefined was thrown");
+  return causes.join("\nCaused by: ") || "undefined was thrown";
 }
 
-// The lines of an error's stack, except those of this directory and of the code that jco adds.
-function ownFrames(error) {
-  // The bindings have a class Error of their own, whose stack is not translated yet.
-  const text = error instanceof Error ? String(error.stack) : toSourcePositions(String(error?.stack ?? ""), bundleSourceMap());
-  return text.split("\n").filter((frame) => frame && !/@(support\/|entry\.js:|node_modules\/@bytecodealliance\/)/.test(frame));
+function describeOne(error) {
+  if (typeof error?.stack !== "string") return format(error);
+  const heading = Error.prototype.toString.call(error);
+  // The bindings have a class Error of their own, whose stack is still the engine's.
+  const isRaw = /^([^\n]*@\S*entry\.js:|$)/.test(error.stack);
+  const text = isRaw ? [heading, ...ownFrames(error.stack)].join("\n    ") : error.stack;
+  const { cause, message, name, stack, ...properties } = error;
+  if (Object.keys(properties).length === 0) return text;
+  return `${text}\n    ${format(properties)}`;
 }
 
-// bundle.js inserts the calls of this function.
+// Writes an error to the log.
+export function report(error) {
+  console.error(describe(error));
+}
+
+// The engine's console prints an error without its stack, and knows no placeholders such as %s.
+for (const level of ["debug", "error", "info", "log", "warn"]) {
+  const print = console[level].bind(console);
+  console[level] = (...values) => {
+    const described = values.map((value) => (value instanceof Error ? describe(value) : value));
+    // A message that contains % must not be taken for a format.
+    if (values[0] instanceof Error) described.unshift("%s");
+    print(format(...described));
+  };
+}
+
+// build/positions.js inserts the calls of this function.
 globalThis.reportRejection = (value) => {
   if (value instanceof Promise) value.catch(report);
 };

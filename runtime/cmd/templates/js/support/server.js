@@ -1,7 +1,10 @@
-// Dispatches a `fetch` event for each request of wasi:http. The engine can do that itself, but when the stream of a
-// response fails, it ends the body as if that were complete.
+// Passes each request of wasi:http to the application's default export, or to its listeners for `fetch`. The engine can
+// dispatch such events itself, but when the stream of a response fails, it ends the body as if that were complete.
 import { Fields, OutgoingBody, OutgoingResponse, ResponseOutparam } from "wasi:http/types@0.2.10";
+import { loadApplication } from "./application.js";
 import { report } from "./errors.js";
+import { servePublicFile } from "./public.js";
+import { lengthOf } from "./web/body.js";
 
 // The most bytes of one read, and the most that WASI accepts in one blocking write.
 const MAX_READ = BigInt(65536);
@@ -14,11 +17,15 @@ globalThis.addEventListener = (type, listener, ...rest) =>
 
 export async function handle(incoming, outparam) {
   const tasks = [];
-  let response, outgoing, reader;
+  const connection = new AbortController();
+  let outgoing, reader;
   try {
-    response = await dispatch(toRequest(incoming), tasks);
+    const request = toRequest(incoming, connection.signal);
+    const response = servePublicFile(request) ?? (await respond(request, tasks));
+    if (!(response instanceof Response)) throw new TypeError(`the handler must give a Response, but gave ${response}`);
+    if (response.bodyUsed) throw new TypeError("the body of the handler's response has been read already");
+    outgoing = new OutgoingResponse(toFields(response));
     reader = response.body?.getReader();
-    outgoing = new OutgoingResponse(toFields(response.headers));
     outgoing.setStatusCode(response.status);
   } catch (error) {
     report(error);
@@ -28,13 +35,21 @@ export async function handle(incoming, outparam) {
   }
   const body = outgoing.body();
   ResponseOutparam.set(outparam, { tag: "ok", val: outgoing });
-  await send(reader, body);
+  await send(reader, body, connection);
   // A task may add further ones.
   for (const task of tasks) await task;
 }
 
+async function respond(request, tasks) {
+  const { default: handler } = await loadApplication();
+  const waitUntil = (task) => void tasks.push(Promise.resolve(task).catch(report));
+  if (typeof handler?.fetch === "function") return handler.fetch(request, process.env, { waitUntil });
+  if (listeners.length > 0) return dispatch(request, waitUntil);
+  throw new TypeError("the main file's default export must be an object with the function `fetch`, such as Hono's `app`");
+}
+
 // Calls the listeners until one responds.
-async function dispatch(request, tasks) {
+async function dispatch(request, waitUntil) {
   let promise;
   const event = {
     type: "fetch",
@@ -43,22 +58,19 @@ async function dispatch(request, tasks) {
       if (promise) throw new Error("respondWith was called twice");
       promise = Promise.resolve(response);
     },
-    waitUntil: (task) => void tasks.push(Promise.resolve(task).catch(report)),
+    waitUntil,
   };
   for (const listener of listeners) {
     const returned = listener.handleEvent ? listener.handleEvent(event) : listener(event);
     // An async listener may call respondWith later.
     if (promise) event.waitUntil(returned);
     else await returned;
-    if (!promise) continue;
-    const response = await promise;
-    if (!(response instanceof Response)) throw new TypeError(`respondWith needs a Response, but got ${response}`);
-    return response;
+    if (promise) return promise;
   }
   throw new Error("no listener for the event 'fetch' has called respondWith");
 }
 
-function toRequest(incoming) {
+function toRequest(incoming, signal) {
   const { tag, val } = incoming.method();
   const method = val ?? tag.toUpperCase();
   const scheme = incoming.scheme()?.tag === "HTTPS" ? "https" : "http";
@@ -66,7 +78,7 @@ function toRequest(incoming) {
   const toText = (bytes) => Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");
   const headers = incoming.headers().entries().map(([name, value]) => [name, toText(value)]);
   const body = method === "GET" || method === "HEAD" ? null : toStream(incoming.consume());
-  return new Request(url, { method, headers, body });
+  return new Request(url, { method, headers, body, signal });
 }
 
 function toStream(body) {
@@ -88,7 +100,10 @@ function toStream(body) {
   return new ReadableStream(source, { highWaterMark: 0 });
 }
 
-function toFields(headers) {
+function toFields(response) {
+  const headers = [...response.headers];
+  const length = lengthOf(response);
+  if (length !== undefined && !response.headers.has("content-length")) headers.push(["content-length", String(length)]);
   const fields = new Fields();
   for (const [key, value] of headers) {
     try {
@@ -101,7 +116,7 @@ function toFields(headers) {
   return fields;
 }
 
-async function send(reader, body) {
+async function send(reader, body, connection) {
   const stream = body.write();
   try {
     for (let part; reader && !(part = await reader.read()).done; ) {
@@ -112,8 +127,12 @@ async function send(reader, body) {
     }
   } catch (error) {
     // A write fails when the client has gone, or wants no body.
-    if (error?.payload?.tag === "closed") reader.cancel().catch(report);
-    else report(error);
+    if (error?.payload?.tag === "closed") {
+      connection.abort();
+      reader.cancel().catch(report);
+    } else {
+      report(error);
+    }
     // The client notices that a body which is dropped unfinished is incomplete.
     drop(stream);
     drop(body);

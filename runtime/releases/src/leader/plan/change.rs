@@ -48,6 +48,8 @@ pub(crate) enum Change {
     Kept(Vec<Target>),
     /// Why the running release is not ready.
     Readiness(Option<String>),
+    /// The same if its pods wait for nothing but peers that are away.
+    AbsentPeer(Option<String>),
     /// Another look during the probation.
     Supervise(Box<Sample>, ProbationInterval, ProbationLimits),
     /// A node has gone back from the release on probation, for this reason.
@@ -97,10 +99,14 @@ impl Change {
             Self::Ended { served, unready, source_change } => {
                 status.served.clone_from(served);
                 status.unready.clone_from(unready);
+                status.awaits_peer = false;
                 status.source_change.clone_from(source_change);
             }
             Self::Kept(kept) => status.kept.clone_from(kept),
-            Self::Readiness(unready) => return status.follow_readiness(unready.clone()),
+            Self::Readiness(unready) | Self::AbsentPeer(unready) => {
+                status.awaits_peer = matches!(self, Self::AbsentPeer(Some(_)));
+                return status.follow_readiness(unready.clone());
+            }
             Self::Supervise(sample, lap, limits) => return status.supervise(sample, *lap, *limits, now),
             Self::WentBack(why) => return status.break_probation(why, now),
         }

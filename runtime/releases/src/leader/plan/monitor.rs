@@ -68,7 +68,8 @@ fn look(turn: &mut Turn<'_>) -> Flow<()> {
     turn.changes.push(Change::Kept(turn.kept()?.to_vec()));
     let unready = monitored.recovery.unready(&sample, status.unready.as_ref(), spec.min_ready(), now);
     let is_recovering = unready != sample.unready;
-    turn.changes.push(Change::Readiness(unready));
+    let awaits_peer = sample.absent_peer.is_some() && !sample.has_other_cause;
+    turn.changes.push(if awaits_peer { Change::AbsentPeer(unready) } else { Change::Readiness(unready) });
     supervise(turn, &mut monitored, &sample)?;
 
     let after = turn.outcome();

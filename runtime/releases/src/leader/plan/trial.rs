@@ -115,6 +115,7 @@ pub(super) fn sample(turn: &mut Turn<'_>, watched: &Watched, excused: &Excused) 
         if counts && is_final {
             sample.failed_job.get_or_insert_with(|| why.clone());
         }
+        sample.has_other_cause |= !matches!(culprit, Culprit::Peer);
         let (cause, message) = match culprit {
             Culprit::Release if counts => (&mut sample.fault, why.clone()),
             Culprit::Release if is_awaited && !is_final => (&mut sample.bystander, why.clone()),

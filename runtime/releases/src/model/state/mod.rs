@@ -74,6 +74,9 @@ pub(crate) struct Status {
     pub(crate) variables_error: Option<String>,
     /// Why the running release's workloads are not ready.
     pub(crate) unready: Option<String>,
+    /// Whether the only cause of that is a peer that is away.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_peer: bool,
     /// The hooks `post-…` that have not succeeded for the running release, which had nothing to go back to.
     pub(crate) owed_hooks: Option<HookEvent>,
     /// Present while the running release can still be rolled back.

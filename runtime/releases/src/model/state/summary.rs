@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Failure, PeerWait, Progress, Rollout, SourceErrorCause, Stage, Status, Step};
+use super::{Failure, Progress, Rollout, SourceErrorCause, Status, Step, Update};
 
 impl Status {
     /// Derives the phase, the message and the conditions.
@@ -123,8 +123,7 @@ impl Status {
         let under_way = || Progress::Pending(format!("{}: {}", self.phase, self.message));
         if let Some((Rollout::STOPPED, why)) = self.rollout_in_progress().filter(|_| is_next) {
             Progress::Failed(why.to_owned())
-        } else if is_next && self.next.as_ref().is_some_and(|next| next.stage == Stage::Trial(PeerWait::Late))
-        {
+        } else if is_next && self.next.as_ref().is_some_and(Update::is_late) {
             Progress::Unready(self.next.as_ref().map(|next| next.message.clone()).unwrap_or_default())
         } else if is_next && !self.is_overdue() {
             under_way()

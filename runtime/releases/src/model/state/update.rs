@@ -247,6 +247,11 @@ impl Update {
         matches!(self.stage, Stage::Trial(PeerWait::Waiting | PeerWait::Late))
     }
 
+    /// Whether it waits for a peer beyond its time limit.
+    pub(crate) fn is_late(&self) -> bool {
+        self.stage == Stage::Trial(PeerWait::Late)
+    }
+
     pub(super) fn has_switched(&self) -> bool {
         self.step() >= Step::Applying
     }

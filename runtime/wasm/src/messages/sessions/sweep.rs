@@ -25,6 +25,14 @@ impl Sessions {
         }
     }
 
+    /// The directories of the orphans that have messages. Blocks.
+    pub(crate) fn left_directories(&self) -> Vec<std::path::PathBuf> {
+        let mut state = self.state.lock();
+        state.forget_deleted(&self.root);
+        let left = state.slots.iter().filter(|(_, slot)| slot.usage.messages > 0 && state.is_orphan(slot));
+        left.map(|(name, _)| self.root.join(name)).collect()
+    }
+
     /// Counts an hour for each orphan. Blocks.
     pub(super) fn sweep(self: &Arc<Self>) {
         self.state.lock().forget_deleted(&self.root);

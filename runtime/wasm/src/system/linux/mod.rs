@@ -8,7 +8,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use cap_primitives::fs::FollowSymlinks;
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
+use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, inotify};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Socket};
@@ -25,6 +25,12 @@ pub(super) fn lower_thread_priority() -> io::Result<()> {
 
 pub(super) fn descriptor_directory() -> &'static Path {
     Path::new("/proc/self/fd")
+}
+
+pub(super) fn watch_listings(directory: &Path) -> io::Result<File> {
+    let watcher = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
+    inotify::add_watch(&watcher, directory, inotify::WatchFlags::ACCESS)?;
+    Ok(watcher.into())
 }
 
 pub(super) fn is_in_memory(directory: &Path) -> bool {

@@ -1,0 +1,60 @@
+//! Scheduled backups that fail, lack data, or are late.
+
+use jiff::SignedDuration;
+use serde_json::Value;
+
+use super::fields::{after, condition_with, name_of, problem, text, time, transition};
+use crate::Severity::Warning;
+use crate::inspection::Relation;
+use crate::{Inspection, Problem};
+
+/// How long after its time a backup may end.
+const GRACE: SignedDuration = SignedDuration::from_hours(1);
+
+pub(crate) fn schedule(inspection: &mut Inspection, schedule: &Value) {
+    let destination = text(schedule, "/status/destination");
+    let (reason, since, what, cure) = if let Some(ready) = condition_with(schedule, "Ready", "False") {
+        let (reason, what, cure) = match text(ready, "/reason") {
+            "Incomplete" => (
+                "BackupIncomplete",
+                "is not sound",
+                "bring back a node that is away, or stop what writes to a claim from outside its pods; the next backup tries again",
+            ),
+            "Missing" => (
+                "BackupMissing",
+                "is gone",
+                "the next one ends this; 'sampan snapshot save' covers the time until then",
+            ),
+            "NotMounted" => (
+                "BackupFailing",
+                "has failed",
+                "mount the disk. If the directory has left it on purpose, delete this SnapshotSchedule and the disk's line in /etc/fstab",
+            ),
+            "NoSpace" => (
+                "BackupFailing",
+                "has failed",
+                "free space there, or use a larger disk; it is tried again by itself",
+            ),
+            _ => (
+                "BackupFailing",
+                "has failed",
+                "check the destination, and the link and the keys of a bucket; it is tried again by itself",
+            ),
+        };
+        (reason, transition(ready), format!("{what}: {}", text(ready, "/message")), cure)
+    } else if let Some(due) =
+        time(schedule, "/status/nextTime").filter(|due| inspection.has_passed(after(*due, GRACE)))
+    {
+        let cure = "it may still be under way on a slow link. Otherwise give each server --snapshot-schedule, since only the leader saves";
+        ("BackupLate", Some(due), format!("was due at {due}, and is not there"), cure)
+    } else {
+        return;
+    };
+    let last = match time(schedule, "/status/lastSound/time") {
+        Some(time) => format!("the last sound one is of {time}"),
+        None => "there is no sound one".to_owned(),
+    };
+    let message = format!("the backup to {destination} {what}; {last}");
+    let found = Problem { since, ..problem(name_of(schedule), Warning, reason, message, cure.to_owned()) };
+    inspection.report(found, Relation::None);
+}

@@ -1,0 +1,4 @@
+images:
+  - name: thermostat
+    module: ../../modules/dist/thermostat.wasm
+manifests: [app.yaml]

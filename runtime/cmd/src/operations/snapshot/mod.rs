@@ -1,0 +1,397 @@
+//! Saves the running server's state, inspects snapshots, and restores them to a stopped server.
+
+pub(crate) mod data;
+mod etcd;
+
+use std::fs::File;
+use std::io::Seek as _;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use sampan_backup::{
+    Attempt, BackupError, Contents, Destination, Existing, PartsReader, Passphrase, SaveOptions, Seal,
+    Summary,
+};
+use sampan_join::AdminClient;
+use sampan_recovery::Survey;
+use sampan_store::Revision;
+
+use super::Notice;
+use sampan_base::data_dir;
+use sampan_base::error::{CommandError, WithContext};
+use sampan_base::mode::Mode;
+use sampan_config::args::{OnOtherKeys, RestoreDataArgs, S3Args, SaveDataArgs};
+use sampan_config::snapshot_text;
+use sampan_dev::selected_dir;
+use sampan_roles::server::{cluster_keys, store};
+
+/// How many bytes of a file are read at a time. Each read is a job for another thread.
+const READ_BUFFER: usize = 256 << 10;
+
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .with_context(|| "failed to start the async runtime".to_owned())
+}
+
+/// The snapshot that a command works with.
+pub(crate) struct SnapshotRef {
+    text: String,
+    location: sampan_backup::Location,
+    passphrase: Option<Passphrase>,
+    /// The open file, which stays readable after the process has become the owner of the data directory.
+    file: Option<File>,
+}
+
+impl SnapshotRef {
+    pub(crate) fn new(
+        text: &str,
+        s3: &S3Args,
+        passphrase_file: Option<PathBuf>,
+    ) -> Result<Self, CommandError> {
+        check_s3(text, s3)?;
+        let given = snapshot_text::of_command(s3, passphrase_file);
+        let unusable = || "invalid snapshot location".to_owned();
+        let location = given.location(text, &|name| std::env::var(name).ok()).with_context(unusable)?;
+        let passphrase = given.passphrase().with_context(|| "--passphrase-file".to_owned())?;
+        Ok(Self { text: text.to_owned(), location, passphrase, file: None })
+    }
+
+    /// The same with a passphrase that is in no file.
+    pub(crate) fn with_passphrase(self, passphrase: Option<Passphrase>) -> Self {
+        Self { passphrase, ..self }
+    }
+
+    /// Opens the snapshot for reading, if it is a file.
+    pub(crate) fn open(mut self) -> Result<Self, CommandError> {
+        if !self.text.starts_with("s3://") {
+            self.file = Some(File::open(&self.text).with_context(|| self.unusable())?);
+        }
+        Ok(self)
+    }
+
+    fn unusable(&self) -> String {
+        format!("the snapshot {} cannot be used", self.text)
+    }
+
+    /// The open file at its beginning, if there is one.
+    fn rewound(&self) -> Result<Option<File>, CommandError> {
+        let Some(mut file) = self.file.as_ref() else { return Ok(None) };
+        file.rewind().and_then(|()| file.try_clone()).map(Some).with_context(|| self.unusable())
+    }
+
+    /// Reads and checks the whole snapshot.
+    async fn summary(&self) -> Result<Summary, CommandError> {
+        let passphrase = self.passphrase.as_ref();
+        let summary = match self.rewound()? {
+            Some(file) => sampan_backup::status_stream(tokio::fs::File::from_std(file), passphrase).await,
+            None => sampan_backup::status(&self.location, passphrase).await,
+        };
+        summary.map_err(|error| self.refuse(error, "cannot be used"))
+    }
+
+    async fn contents(&self) -> Result<Contents, CommandError> {
+        let passphrase = self.passphrase.as_ref();
+        let contents = match self.rewound()? {
+            Some(file) => sampan_backup::open_stream(tokio::fs::File::from_std(file), passphrase).await,
+            None => sampan_backup::open(&self.location, passphrase).await,
+        };
+        contents.map_err(|error| self.refuse(error, "cannot be used"))
+    }
+
+    /// Whether it needs a passphrase.
+    async fn is_sealed(&self) -> Result<bool, CommandError> {
+        let opened = match self.rewound()? {
+            Some(file) => sampan_backup::open_stream(tokio::fs::File::from_std(file), None).await,
+            None => sampan_backup::open(&self.location, None).await,
+        };
+        Ok(matches!(opened, Err(BackupError::PassphraseNeeded)))
+    }
+
+    /// A reader of its parts, from the beginning.
+    pub(crate) async fn parts(&self) -> Result<PartsReader, CommandError> {
+        let opened = async {
+            let from: Box<dyn tokio::io::AsyncRead + Send + Unpin> = match self.rewound() {
+                Ok(Some(file)) => Box::new(tokio::io::BufReader::with_capacity(
+                    READ_BUFFER,
+                    tokio::fs::File::from_std(file),
+                )),
+                _ => self.location.read().await?,
+            };
+            PartsReader::open(from, self.passphrase.as_ref()).await
+        };
+        opened.await.map_err(|error| self.refuse(error, "cannot be used"))
+    }
+
+    /// Reads and checks the whole snapshot, with its parts.
+    pub(crate) async fn survey(&self) -> Result<Survey, CommandError> {
+        sampan_recovery::survey(self.parts().await?).await.with_context(|| self.unusable())
+    }
+
+    /// The file if it is a snapshot from etcdctl.
+    async fn of_etcd(&self) -> Result<Option<File>, CommandError> {
+        let Some(file) = self.rewound()? else { return Ok(None) };
+        let found = etcd::find(file).await;
+        if found.is_some() && self.passphrase.is_some() {
+            let why = "is in etcd's format, which is never encrypted; leave out --passphrase-file";
+            return Err(CommandError::new(format!("the snapshot {} {why}", self.text)));
+        }
+        Ok(found)
+    }
+
+    fn refuse(&self, error: BackupError, what: &str) -> CommandError {
+        let mend = match &error {
+            BackupError::Exists { .. } => "; --force replaces it",
+            BackupError::PassphraseNeeded => "; name the passphrase's file with --passphrase-file",
+            _ => "",
+        };
+        CommandError::new(format!(
+            "the snapshot {} {what}: {}{mend}",
+            self.text,
+            sampan_util::error::chain(&error)
+        ))
+    }
+}
+
+/// Refuses options about S3 that do not apply to this snapshot, so that none is silently ignored.
+fn check_s3(text: &str, s3: &S3Args) -> Result<(), CommandError> {
+    if !text.starts_with("s3://") && *s3 != S3Args::default() {
+        return Err(CommandError::new(format!(
+            "{text} is a file; --snapshot-s3-… options are for s3://BUCKET/NAME"
+        )));
+    }
+    if s3.snapshot_s3_bucket.is_some() || s3.snapshot_s3_folder.is_some() {
+        return Err(CommandError::new(
+            "specify the snapshot's bucket and prefix in its URL: s3://BUCKET/FOLDER/NAME",
+        ));
+    }
+    Ok(())
+}
+
+/// A snapshot that was saved.
+pub(crate) struct SavedSnapshot {
+    /// Lines about it and its parts.
+    pub(crate) description: String,
+    /// What it leaves out by choice.
+    pub(crate) warnings: Vec<String>,
+    /// A sentence about the parts of which it has no sound copy, if there are any.
+    pub(crate) shortfall: Option<String>,
+}
+
+/// Saves the state of the server with this client and data directory.
+pub(crate) async fn save(
+    one: &SnapshotRef,
+    force: bool,
+    with_keys: bool,
+    contents: &SaveDataArgs,
+    (client, data_dir): (AdminClient, PathBuf),
+    notice: Notice<'_>,
+) -> Result<SavedSnapshot, CommandError> {
+    let refuse = |error| one.refuse(error, "cannot be saved");
+    if let Destination::Directory(directory) = &one.location.destination
+        && let Err(missing) = sampan_process::mounts::removable::find(directory, None)
+    {
+        return Err(refuse(BackupError::NotMounted { mount_point: missing.0 }));
+    }
+    let saving = data::Saving::prepare(&data_dir, contents).await?;
+    let known = sampan_join::joined(&data_dir.join("tls")).ok().flatten();
+    let (cluster, name) = known.map(|known| (known.cluster_id, known.name)).unwrap_or_default();
+    // Only an encrypted snapshot contains the keys.
+    let private = match one.passphrase.is_some() && with_keys {
+        true => Some(
+            cluster_keys::read(&data_dir)
+                .with_context(|| format!("the cluster's keys in {} cannot be read", data_dir.display()))?,
+        ),
+        false => None,
+    };
+    let mut options = SaveOptions {
+        origin: snapshot_text::origin(cluster, &name),
+        created: Timestamp::now(),
+        seal: one.passphrase.clone().map(Seal::new),
+        private,
+        existing: if force { Existing::Replace } else { Existing::Refuse },
+    };
+    let mut description = String::new();
+    for attempt in Attempt::ALL {
+        let parts = saving.begin(attempt, notice).await;
+        let snapshot =
+            client.snapshot().await.with_context(|| "failed to get a snapshot from the server".to_owned())?;
+        options.created = Timestamp::now();
+        match sampan_backup::save_with_parts(snapshot, parts, &one.location, &options).await {
+            Err(BackupError::Outdated { why }) if attempt == Attempt::Repeatable => {
+                notice(&format!("{why}; beginning again"));
+            }
+            saved => {
+                description = describe(&saved.map_err(refuse)?);
+                break;
+            }
+        }
+    }
+    let mut warnings = Vec::new();
+    if options.private.is_none() {
+        warnings.push(
+            "a new machine cannot restore this snapshot alone, because it lacks the cluster's keys; --passphrase-file adds them, \
+             unless --without-keys is given".to_owned(),
+        );
+    }
+    Ok(saving.conclude(description, warnings))
+}
+
+pub(crate) async fn status(one: &SnapshotRef) -> Result<String, CommandError> {
+    match one.of_etcd().await? {
+        Some(file) => etcd::describe(file, &one.text).await,
+        None => {
+            // Without the passphrase only the hash can be checked.
+            let survey = match one.passphrase.is_some() || !one.is_sealed().await? {
+                true => one.survey().await?,
+                false => Survey { summary: one.summary().await?, parts: Vec::new() },
+            };
+            Ok(describe(&survey.summary) + &data::describe(&survey))
+        }
+    }
+}
+
+pub(crate) async fn restore(
+    one: &SnapshotRef,
+    on_other: Option<OnOtherKeys>,
+    options: &RestoreDataArgs,
+    given: Option<PathBuf>,
+    announce: &dyn Fn(&Path),
+) -> Result<String, CommandError> {
+    let no_keys = || {
+        let why = "contains no keys; --on-other-keys is for those that do";
+        CommandError::new(format!("the snapshot {} {why}", one.text))
+    };
+    if let Some(file) = one.of_etcd().await? {
+        if on_other.is_some() {
+            return Err(no_keys());
+        }
+        let data_dir = selected_dir::existing(given)?;
+        let mut contents = etcd::contents(file, &one.text).await?;
+        announce(&data_dir);
+        let rebuilt = store::rebuild(&data_dir, &mut contents, &one.text).await?;
+        return Ok(restored(&data_dir, one, rebuilt.revision));
+    }
+    // The whole snapshot is checked before anything is announced or changed.
+    let survey = one.survey().await?;
+    let keys = one.contents().await?.private().cloned();
+    let data_dir = match (&keys, given) {
+        (None, _) if on_other.is_some() => return Err(no_keys()),
+        (None, given) => selected_dir::existing(given)
+            .map_err(|error| CommandError::caused(without_keys(&one.text), error))?,
+        (Some(_), Some(given)) => data_dir::choose(Mode::Server, Some(given))?,
+        (Some(_), None) => selected_dir::existing(None)?,
+    };
+    let machine = data::Target::new(&data_dir, &survey, on_other, options);
+    let plan = machine.plan(&survey, options)?;
+    if keys.is_some() {
+        data_dir::prepare(&data_dir)?;
+    }
+    announce(&data_dir);
+    // Even a restore of the database alone opens the node's journal.
+    cluster_keys::check_stopped(&data_dir)?;
+    let said =
+        keys.map(|keys| cluster_keys::restore(&data_dir, &keys, on_other)).transpose()?.unwrap_or_default();
+    let state = async {
+        let mut staged = None;
+        if survey.summary.has_parts() {
+            let staging = plan.stage(one.parts().await?, &data::label()).await;
+            let failed = || "failed to restore the data".to_owned();
+            staged = Some(staging.with_context(failed)?);
+            machine.announce_data(&survey).with_context(failed)?;
+        }
+        let restarted = machine.restart_runs(&survey, staged.as_ref());
+        restarted.with_context(|| "failed to begin the record of runs anew".to_owned())?;
+        let rebuilt = store::rebuild(&data_dir, &mut one.contents().await?, &one.text).await?;
+        Ok((staged, rebuilt))
+    };
+    match Box::pin(state).await {
+        Ok((staged, rebuilt)) => {
+            let of_data = machine.finish(&survey, staged, rebuilt.volumes.as_deref())?;
+            Ok(format!("{said}{}{of_data}", restored(&data_dir, one, rebuilt.revision)))
+        }
+        Err(error) if said.is_empty() => Err(error),
+        Err(error) => {
+            Err(CommandError::caused(format!("{}, but the state was not restored", said.trim_end()), error))
+        }
+    }
+}
+
+/// The message for a snapshot without keys, which can only be restored with the keys of the cluster from which it was
+/// taken.
+fn without_keys(text: &str) -> String {
+    format!(
+        "the snapshot {text} contains no keys, and its data is encrypted with those of its cluster: restore it in the data \
+         directory of a server that has them, or restore one that was saved with --passphrase-file, which contains them"
+    )
+}
+
+fn restored(data_dir: &Path, one: &SnapshotRef, revision: Revision) -> String {
+    format!(
+        "{} now holds the state of {} (revision {revision}), as a new cluster of this server alone; any earlier database was moved to a directory damaged-* within it\n{}",
+        data_dir.join("db").display(),
+        one.text,
+        revocations(&data_dir.join("tls"))
+    )
+}
+
+/// Says which revocations outlast the restore, and which cannot.
+fn revocations(tls: &Path) -> String {
+    let file = tls.join(sampan_pki::REVOCATIONS_FILE);
+    match sampan_pki::stored_revocations(tls) {
+        Ok(Some(known)) => format!(
+            "The server keeps the {} revocations of certificates, join tokens and machines in {}.\nWARNING: what was \
+             revoked while this server was off, or after that file was copied here, is valid again, and so are bindings, \
+             service accounts and Secrets with tokens that were deleted after the snapshot: revoke and delete them again.\n",
+            known.iter().count(),
+            file.display()
+        ),
+        Ok(None) | Err(_) => format!(
+            "WARNING: this machine does not know what was revoked after the snapshot: such certificates, join tokens and \
+             machines are valid again, and so are deleted bindings, service accounts and Secrets with tokens. Before the \
+             start, copy {} from a former server. Otherwise revoke them again; 'sampan certificate revoke \
+             --issued-before now' revokes all users' certificates.\n",
+            file.display()
+        ),
+    }
+}
+
+fn describe(summary: &Summary) -> String {
+    let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "unknown".to_owned());
+    let created = summary.created.map_or_else(|| "unknown".to_owned(), |at| at.to_string());
+    format!(
+        "created   {created}\ncluster   {}\nnode      {}\nversion   {}\nrevision  {}\nkeys      {}\nsize      {}\nsha256    {}\nsealed    {}\nidentity  {}\n{}",
+        or(&summary.cluster),
+        or(&summary.node),
+        or(&summary.version),
+        summary.revision,
+        summary.keys,
+        summary.size,
+        summary.sha256,
+        if summary.sealed { "yes" } else { "no" },
+        if summary.private { "inside: CAs, token key, encryption keys" } else { "not inside" },
+        summary.cost.map(|cost| format!("kdf       {cost}\n")).unwrap_or_default(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_about_s3_are_never_ignored() {
+        let bucket = S3Args { snapshot_s3_bucket: Some("b".into()), ..S3Args::default() };
+        let region = S3Args { snapshot_s3_region: Some("r".into()), ..S3Args::default() };
+        for (text, s3, good) in [
+            ("file", S3Args::default(), true),
+            ("file", region.clone(), false),
+            ("s3://b/n", S3Args::default(), true),
+            ("s3://b/n", region, true),
+            ("s3://b/n", bucket, false),
+        ] {
+            assert_eq!(check_s3(text, &s3).is_ok(), good, "{text} {s3:?}");
+        }
+    }
+}

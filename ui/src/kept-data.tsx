@@ -1,0 +1,78 @@
+// The directories that a node keeps although no volume names them, and their removal.
+import { useState } from "preact/hooks";
+import { type Json, get, list, path, post } from "./api";
+import { Confirm } from "./dialog";
+import { age, bytes } from "./figures";
+import { usePoll } from "./hooks";
+import { nodes, persistentVolumes } from "./kinds";
+import { Button, Card } from "./parts";
+import { useAllowed } from "./permissions";
+
+const ROLES: Record<string, string> = {
+  Volume: "the data of a claim that is gone",
+  Copy: "a copy for a rollback",
+  Replaced: "data that a rollback or a restore has replaced",
+  Database: "a database that a restore has replaced",
+  Keys: "keys that a restore has replaced",
+  Messages: "messages that a workload has left",
+};
+
+/** Whether a volume leads into a directory. That of a claim moves with the node's storage, so only its name counts. */
+function isNamedBy(directory: Json, { spec = {} }: Json): boolean {
+  const held = `${spec.hostPath?.path ?? spec.local?.path}/`;
+  return directory.role ? held.startsWith(`${directory.path}/`) : held.includes(`/${directory.path.split("/").pop()}/`);
+}
+
+async function load(proxy: string, signal?: AbortSignal): Promise<Json[]> {
+  const directories = (await get(`${proxy}/claimFolders?kept=true`, signal)) as Json[];
+  const volumes = await list(path(persistentVolumes), {}, signal);
+  return directories.filter((directory) => !volumes.some((volume) => isNamedBy(directory, volume)));
+}
+
+async function remove(proxy: string, directory: string) {
+  // A new claim may have got it since the list was shown.
+  if (!(await load(proxy)).some(({ path }) => path === directory)) throw new Error("It is gone, or a volume names it now.");
+  for (;;) {
+    const outcome: unknown = await post(`${proxy}/sampan/v1/claims/task`, { remove: { path: directory } });
+    if (outcome === "done") return;
+    if (outcome !== "working") throw new Error((outcome as Json).failed);
+  }
+}
+
+/** A card for a node's page; nothing if it keeps nothing, or cannot be asked. */
+export function KeptData({ node }: { node: Json }) {
+  const { name } = node.metadata;
+  const proxy = `${path(nodes, "", name)}/proxy`;
+  const isReady = node.status?.conditions?.some(({ type, status }: Json) => type === "Ready" && status === "True");
+  const isAllowed = useAllowed({ verb: "create", kind: nodes, name, subresource: "proxy" });
+  const [chosen, choose] = useState<string>();
+  const { value } = usePoll({ key: isAllowed && isReady ? proxy : "", load: (signal) => load(proxy, signal), interval: () => Infinity, trigger: chosen });
+  if (!value?.length) return null;
+  return (
+    <Card title="Kept data">
+      {value.map((directory) => (
+        <div key={directory.path} class="flex items-center gap-2 text-sm">
+          <div class="grow wrap-anywhere">
+            <div class="font-medium">{directory.path}</div>
+            <div class="opacity-70">
+              {ROLES[directory.role ?? "Volume"]}
+              {directory.bytes !== undefined && `, ${bytes(directory.bytes)}`}, changed {age(new Date(directory.modified * 1000).toISOString())} ago
+            </div>
+          </div>
+          <Button onClick={() => choose(directory.path)}>Remove</Button>
+        </div>
+      ))}
+      {chosen && (
+        <Confirm
+          title={`Remove ${chosen}?`}
+          verb="Remove"
+          colour="btn-error"
+          action={() => remove(proxy, chosen).then(() => choose(undefined))}
+          onClose={() => choose(undefined)}
+        >
+          Its files are deleted from node {name} for good.
+        </Confirm>
+      )}
+    </Card>
+  );
+}
