@@ -57,7 +57,7 @@ updates:
       toolchain:
         patterns: ["*"]
     ignore:
-      # The version of Zig decides the allocator of the shipped binaries: see docs/packaging.md.
+      # The version of Zig decides the allocator of the shipped binaries: see CONTRIBUTING.md.
       - dependency-name: ziglang
         update-types: ["version-update:semver-major", "version-update:semver-minor"]
 

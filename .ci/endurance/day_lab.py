@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from harness import UNAVAILABLE, Cluster, Failure, Word, isolate, run, until
+from harness import UNAVAILABLE, Cluster, Failure, Word, isolate, live_bytes, run, until
 
 SERVER_ADDRESS = "198.51.100.1"
 AGENT_ADDRESS = "198.51.100.2"
@@ -40,7 +40,7 @@ def http_status(address: str, port: int, host: str = "localhost") -> int:
 class Usage:
     """What a process holds."""
 
-    anonymous_mib: float
+    live_mib: float
     files: int
     threads: int
 
@@ -86,7 +86,8 @@ class Machine:
         clock = [f"LD_PRELOAD={glob.glob('/usr/lib/*/faketime/libfaketimeMT.so.1')[0]}", f"FAKETIME_TIMESTAMP_FILE={self.clock}"]
         clock += ["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
         enter = f'echo $$ >{self.cgroup}/cgroup.procs && ulimit -n 1024 && exec "$@"'
-        program: list[Word] = ["sh", "-c", enter, "sh", "nsenter", f"--net={self.namespace}", "env", *clock, self.binary]
+        program: list[Word] = ["sh", "-c", enter, "sh", "nsenter", f"--net={self.namespace}", "env", *clock]
+        program += ["SAMPAN_COUNT_HEAP=1", self.binary]
         self.process = self.cluster.start_node(self.name, self.name, *self.options, program=program)
 
     def kill(self) -> None:
@@ -112,17 +113,22 @@ class Machine:
         if not self.process:
             raise Failure(f"the {self.name} does not run")
         directory = Path("/proc", str(self.process.pid))
-        anonymous = re.search(r"RssAnon:\s+(\d+)", (directory / "status").read_text())
-        if not anonymous:
-            raise Failure(f"the {self.name} has ended")
-        return Usage(round(int(anonymous[1]) / 1024, 1), len(os.listdir(directory / "fd")), len(os.listdir(directory / "task")))
+        metrics = f"/api/v1/nodes/{self.name}/proxy/metrics"
+        # Just after a fault, the server may not reach the node yet.
+        live = eventually("the metrics", lambda: live_bytes(self.cluster.api().send("GET", metrics)[1]))
+        live_mib = round(live / 2**20, 2)
+        return Usage(live_mib, len(os.listdir(directory / "fd")), len(os.listdir(directory / "task")))
 
     def describe(self) -> str:
-        """Its usage, and what it has read from its disks: a machine that is short of memory reads its code again and again."""
-        usage = self.usage()
-        found = re.search(r"read_bytes: (\d+)", Path(f"/proc/{self.process.pid}/io").read_text()) if self.process else None
-        read = int(found[1]) >> 20 if found else 0
-        return f"{self.name} {usage.anonymous_mib:4.1f} MiB, {usage.files} files, {usage.threads} threads, {read} MiB read"
+        """Its memory, and what it has read from its disks: a machine that is short of memory reads its code again and again."""
+        if not self.process:
+            raise Failure(f"the {self.name} does not run")
+        directory = Path("/proc", str(self.process.pid))
+        anonymous = re.search(r"RssAnon:\s+(\d+)", (directory / "status").read_text())
+        read = re.search(r"read_bytes: (\d+)", (directory / "io").read_text())
+        if not anonymous or not read:
+            raise Failure(f"the {self.name} has ended")
+        return f"{self.name} {int(anonymous[1]) / 1024:4.1f} MiB anonymous, {int(read[1]) >> 20} MiB read"
 
     def remove(self) -> None:
         self.kill()

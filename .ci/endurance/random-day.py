@@ -25,9 +25,9 @@ from day_work import CONFIG_MAPS, PODS, WORK, Step, pod_spec, tidy
 from harness import UNAVAILABLE, Failure, Object, passed, run
 
 # What a machine at rest may hold beyond its level after the first round: the Deployments' pods vary in number.
-# The server's events and histories take a quarter of an hour to fill, and add 5 MiB. In the heap of glibc, which libfaketime
-# needs, the gaps between them grow for half an hour, and add 5 MiB more.
-TOLERANCES = {"server": Usage(anonymous_mib=13, files=40, threads=4), "agent": Usage(anonymous_mib=7, files=40, threads=4)}
+# The memory is the live bytes of the heap; the cgroups bound the rest. A day has too few pods to show a leak as small as the
+# soak test does. The server's events and histories go on filling for a quarter of an hour.
+TOLERANCES = {"server": Usage(live_mib=4, files=40, threads=4), "agent": Usage(live_mib=1, files=40, threads=4)}
 # The part of the steps that have a fault.
 FAULT_RATE = 0.4
 # A machine gets the memory of a burst back within these seconds. Until then it may refuse large requests.
@@ -135,7 +135,7 @@ class Day:
 
     def step(self, work: list[Step], fault: Step | None) -> None:
         names = " + ".join(step.__name__ for step in [*work, *filter(None, [fault])])
-        usage = "; ".join(machine.describe() for machine in self.lab.machines)
+        usage = "; ".join(f"{machine.describe()}, {machine.usage().live_mib} MiB live" for machine in self.lab.machines)
         print(f"{(time.monotonic() - self.begun) / 60:6.1f}  {names:44}  {usage}", flush=True)
         # Whatever accepts these connections never reads them; closing it resets them.
         with socket.create_server((SERVER_ADDRESS, STUCK_PORT), backlog=1000), ThreadPoolExecutor() as threads:

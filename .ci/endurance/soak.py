@@ -1,22 +1,27 @@
-"""Checks that a server's memory returns after churn, and prints the curve of its anonymous memory.
+"""Checks that churn leaks nothing in a server's heap, and prints the curve of its memory.
 
 Twenty pods run throughout. Each round is a rollout, a Job, a namespace with an application, and a custom resource
 definition with objects; all have new names, and are deleted again.
 """
 
 import argparse
-import itertools
+import os
 import re
 import time
 from pathlib import Path
-from statistics import mean
 
-from harness import Client, Cluster, Failure, Object, failed, isolate, passed, until
+from harness import Client, Cluster, Failure, Object, failed, isolate, live_bytes, passed, until
 
 DEPLOYMENTS = "/apis/apps/v1/namespaces/{}/deployments"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 # Seconds between two points of the curve.
 INTERVAL = 30
+PODS_PER_ROUND = 8
+# The most bytes by which the live heap may grow for each pod, and the fewest pods between which that can be seen.
+MAX_GROWTH = 50
+MIN_PODS = 2000
+# The heap of C libraries and its free space are not counted as live, so the whole process has a limit too.
+MAX_ANONYMOUS_MIB = 80
 
 
 def template(app: str, version: int) -> Object:
@@ -90,56 +95,54 @@ def definition(api: Client, number: int) -> None:
 
 
 class Curve:
-    """Prints the anonymous memory of a process."""
+    """Keeps the server's live bytes after each round, and prints them beside its anonymous memory."""
 
-    def __init__(self, pid: int) -> None:
-        self.pid, self.begun, self.due = pid, time.monotonic(), 0.0
-        print("minutes  phase   rounds  anonymous MiB")
+    def __init__(self, api: Client, pid: int) -> None:
+        self.api, self.pid, self.begun, self.due = api, pid, time.monotonic(), 0.0
+        self.live: list[int] = []
+        print("minutes  rounds  anonymous MiB  least live MiB since the last line")
+        self.printed = 0
+        self.peak_mib = 0.0
 
-    def point(self, phase: str, rounds: int) -> float:
+    def record(self) -> None:
+        self.live.append(live_bytes(self.api.send("GET", "/metrics")[1]))
+        now = time.monotonic()
+        if now < self.due:
+            return
         found = re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{self.pid}/status").read_text())
         if not found:
             raise Failure("the server has ended")
-        now, size = time.monotonic(), int(found[1]) / 1024
-        print(f"{(now - self.begun) / 60:7.1f}  {phase:6}  {rounds:6}  {size:6.1f}  {'#' * round(size)}", flush=True)
-        self.due = now + INTERVAL
-        return size
+        self.peak_mib = max(self.peak_mib, int(found[1]) / 1024)
+        least = min(self.live[self.printed :]) / 2**20
+        print(f"{(now - self.begun) / 60:7.1f}  {len(self.live):6}  {int(found[1]) / 1024:13.1f}  {least:6.2f}", flush=True)
+        self.due, self.printed = now + INTERVAL, len(self.live)
+
+
+def growth_per_pod(live: list[int]) -> float:
+    """By how many bytes the floor of the curve rises for each pod, from its second third to its last.
+
+    The bounded parts fill during the first third. After that they are emptied again and again, so the least value of a third
+    is one with all of them nearly empty.
+    """
+    third = len(live) // 3
+    if third * PODS_PER_ROUND < MIN_PODS:
+        raise Failure(f"{len(live)} rounds are too few to show a small leak; give --churn more minutes")
+    return (min(live[-third:]) - min(live[-2 * third : -third])) / (third * PODS_PER_ROUND)
 
 
 def soak(api: Client, pid: int, options: argparse.Namespace) -> None:
     deploy(api, "default", "standing", 17)
     deploy(api, "default", "rolling", 3)
-    churn = (rollout, job, namespace, definition)
-    # The first round compiles the images and fills what is initialised on first use.
-    for step in churn:
-        step(api, 1)
-    time.sleep(INTERVAL)
-    curve = Curve(pid)
-    start = curve.point("start", 1)
-    busy = []
+    curve = Curve(api, pid)
     end = time.monotonic() + options.churn * 60
-    for number in itertools.count(2):
-        for step in churn:
-            step(api, number)
-        if time.monotonic() >= min(curve.due, end):
-            busy.append(curve.point("churn", number))
-        if time.monotonic() >= end:
-            break
-    peak = rest = max(busy)
-    # The heap reaches its usual size only after the store's first compaction, at ten minutes, so the first quarter must
-    # be longer than that. A leak goes on afterwards.
-    quarter = max(1, len(busy) // 4)
-    growth = mean(busy[-quarter:]) - mean(busy[quarter : 2 * quarter] or busy)
-    for _ in range(round(options.idle * 60 / INTERVAL)):
-        time.sleep(INTERVAL)
-        rest = curve.point("idle", number)
-    print(f"start {start:.1f} MiB, peak {peak:.1f} MiB, after {options.idle} idle minutes {rest:.1f} MiB")
-    # The server has closed the idle connection.
-    api.connection.close()
+    while time.monotonic() < end:
+        for step in (rollout, job, namespace, definition):
+            step(api, len(curve.live) + 1)
+        curve.record()
+    growth = growth_per_pod(curve.live)
     results = {
-        f"the last quarter of the churn is at most {options.growth} MiB above the second": growth <= options.growth,
-        f"the peak is at most {options.peak} MiB above the start": peak - start <= options.peak,
-        f"at most {options.stays} MiB have stayed": rest - start <= options.stays,
+        f"the heap grows by {growth:.0f} bytes for each pod, of at most {MAX_GROWTH}": growth <= MAX_GROWTH,
+        f"the process had {curve.peak_mib:.0f} MiB, of at most {MAX_ANONYMOUS_MIB}": curve.peak_mib <= MAX_ANONYMOUS_MIB,
         "the metrics name no removed custom resource": "soak.example" not in api.send("GET", "/metrics")[1],
     }
     for text, holds in results.items():
@@ -152,14 +155,10 @@ def soak(api: Client, pid: int, options: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sampan")
-    parser.add_argument("--churn", type=float, default=46, help="minutes of churn")
-    parser.add_argument("--idle", type=float, default=6, help="idle minutes after it")
-    parser.add_argument("--growth", type=float, default=5, help="MiB by which memory may grow once it has settled")
-    # These two leave room above the figures in docs/benchmarks.md, which vary between runs.
-    parser.add_argument("--peak", type=float, default=57, help="MiB by which memory may grow during churn")
-    parser.add_argument("--stays", type=float, default=30, help="MiB that may stay after the idle minutes")
+    parser.add_argument("--churn", type=float, default=45, help="minutes of churn")
     options = parser.parse_args()
     isolate()
+    os.environ["SAMPAN_COUNT_HEAP"] = "1"
     with Cluster("soak", options.sampan) as cluster:
         server = cluster.start_node("server", "server", "--bind-address", "127.0.0.1", "--log-level", "warn")
         cluster.await_api()

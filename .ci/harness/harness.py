@@ -139,6 +139,14 @@ def isolate_if_possible() -> None:
         isolate(ADD_INTERFACE)
 
 
+def live_bytes(metrics: str) -> int:
+    """The live heap in the metrics of a node that was started with SAMPAN_COUNT_HEAP=1."""
+    for line in metrics.splitlines():
+        if line.startswith("sampan_heap_live_bytes "):
+            return int(line.split()[1])
+    raise Failure("the node does not count its heap")
+
+
 class Client:
     """Sends requests on one connection, with the credentials of a kubeconfig that sampan has written."""
 

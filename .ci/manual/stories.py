@@ -125,18 +125,14 @@ def network(lab: Lab) -> None:
 
 
 def redundancy(lab: Lab) -> None:
-    """Three machines with the same configuration file."""
-    reader = guide(first_machine(lab))
+    """The section on high availability of cluster.md: three machines with the same configuration file."""
+    reader = Reader(first_machine(lab), "cluster")
+    commands = [step.command for step in reader.steps]
+    start = next(index for index, command in enumerate(commands) if "config.yaml" in command)
+    reader.steps = reader.steps[start:]
     for name in ("second", "third"):
         lab.machine(name).run(reader.steps[0].command)
-    reader.finish()
-
-
-def link_traffic(lab: Lab) -> None:
-    """The cluster of links.md."""
-    first = server(lab)
-    join(first, "shop-17", "--link metered")
-    guide(first).finish()
+    reader.read_through("curl")
 
 
 def offline(lab: Lab) -> None:
@@ -302,10 +298,9 @@ STORIES: dict[str, Callable[[Lab], None]] = {
     "images": images,
     "ingress": with_web,
     "pods": on_server,
-    "inside-pods": with_web,
+    "debugging": with_web,
     "devices": devices,
     "linux-containers": linux_containers,
-    "custom-resources": on_server,
     "appliances": on_empty_machine,
     "cluster": cluster,
     "sites": with_new_agent,
@@ -313,9 +308,7 @@ STORIES: dict[str, Callable[[Lab], None]] = {
     "redundancy": redundancy,
     "unattended": on_server,
     "links": with_new_agent,
-    "data-plan": with_new_agent,
     "offline": offline,
-    "link-traffic": link_traffic,
     "proxies": proxies,
 }
 

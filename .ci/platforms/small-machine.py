@@ -6,12 +6,16 @@ cache to lose.
 
 gateway: 512 MB. Runs a Linux and a WebAssembly pod beside containerd, udev, systemd-resolved, nftables.service and
 dnsmasq, restarts these, and uninstalls the service.
+
+laptop: 2 GB. An ordinary user runs `sampan dev --linux` in a delegated cgroup, where limits hold and usage is measured.
 """
 
 import argparse
 import base64
 import itertools
+import json
 import random
+import shlex
 import socket
 import subprocess
 import tarfile
@@ -22,6 +26,8 @@ from pathlib import Path
 from harness import UNAVAILABLE, Client, Cluster, Failure, Object, free_port, passed, until
 
 REPOSITORY = Path(__file__).resolve().parents[2]
+# The parts, with the megabytes of their machines.
+PARTS = {"small": 256, "gateway": 512, "laptop": 2048}
 PODS = "/api/v1/namespaces/default/pods"
 SERVICES = "/api/v1/namespaces/default/services"
 MAPS = "/api/v1/namespaces/default/configmaps"
@@ -331,13 +337,61 @@ def gateway(machine: Machine) -> None:
     check("'sampan uninstall --purge' leaves nothing", after == before, set(after.splitlines()) ^ set(before.splitlines()))
 
 
+def laptop(machine: Machine) -> None:
+    machine.boot_with_network()
+    machine.run("tar -xf /dev/vdb -C /usr/local/bin sampan; useradd -m sailor; loginctl enable-linger sailor")
+    machine.run("systemctl start user@$(id -u sailor)")
+    machine.run(f"{IMPORT_IMAGES}\ninstall -m 644 image.tar /home/sailor")
+
+    def sampan(arguments: str) -> str:
+        session = "HOME=/home/sailor XDG_RUNTIME_DIR=/run/user/$(id -u sailor) PATH=/usr/local/bin:/usr/bin"
+        user = "setpriv --reuid sailor --regid sailor --clear-groups"
+        return machine.run(f"cd /home/sailor; {user} env -i {session} sampan {arguments}")
+
+    def start(name: str, script: str, limits: Object) -> None:
+        container = {"name": name, "image": LINUX_IMAGE, "command": ["sh", "-c", script], "resources": {"limits": limits}}
+        spec = {"restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [container]}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+        machine.run(f"echo {shlex.quote(json.dumps(pod))} >/home/sailor/pod.json")
+        sampan("apply -f pod.json")
+
+    def await_state(name: str, state: str) -> None:
+        query = f"get pod {name} -o 'jsonpath={{.status.containerStatuses[0].state}}'"
+        until(f"{name} to be {state}", lambda: state in sampan(query), TIMEOUT, 5)
+
+    started = sampan("dev --name laptop --linux --detach")
+    check("the cluster starts without a warning", "warn" not in started.lower(), started)
+    sampan(f"image import {LINUX_IMAGE} image.tar")
+    start("greedy", "dd if=/dev/zero of=/dev/null bs=100M count=1", {"memory": "32Mi"})
+    await_state("greedy", "OOMKilled")
+    passed("a container that exceeds its memory limit is killed")
+
+    start("busy", "while :; do :; done", {"cpu": "100m"})
+    await_state("busy", "running")
+    limit = sampan("exec busy -- cat /sys/fs/cgroup/cpu.max")
+    check("a container has its CPU limit", limit == "10000 100000", limit)
+    usage = "get pods.metrics.k8s.io -o 'jsonpath={.items[*].containers[*].name}'"
+    until("its usage", lambda: "busy" in sampan(usage), TIMEOUT, 5)
+    passed("its usage is measured")
+
+    sampan("cluster delete laptop")
+    traces = (
+        "ls /home/sailor/.local/share/sampan-clusters; find /sys/fs/cgroup/user.slice /tmp -name '*sampan*' -o -name kubepods"
+    )
+    until("no file and no cgroup to be left", lambda: not machine.try_run(traces)[1], 60, 2)
+    passed("'sampan cluster delete' leaves no file and no cgroup")
+
+
 def run_part(part: str, image: Path, work: Path, cuts: int) -> None:
-    machine = Machine(image, work, 256, "systemd.mask=containerd.service") if part == "small" else Machine(image, work, 512)
+    kernel_options = "systemd.mask=containerd.service" if part == "small" else ""
+    machine = Machine(image, work, PARTS[part], kernel_options)
     try:
         if part == "small":
             small(machine, cuts)
-        else:
+        elif part == "gateway":
             gateway(machine)
+        else:
+            laptop(machine)
     except Failure:
         if machine.qemu and machine.qemu.poll() is None:
             logs = "for unit in dnsmasq containerd sampan; do journalctl --no-pager -n 40 -u $unit; done"
@@ -351,7 +405,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sampan", type=Path, help="a release build for x86-64")
     parser.add_argument("image", type=Path, help="the directory that .ci/platforms/debian-image prints")
-    parser.add_argument("--part", choices=["small", "gateway"], help="run only this part")
+    parser.add_argument("--part", choices=PARTS, help="run only this part")
     parser.add_argument("--cuts", type=int, default=6, help="the number of power cuts during writes")
     options = parser.parse_args()
     with Cluster("machine", options.sampan) as cluster:
@@ -359,7 +413,7 @@ def main() -> None:
             files.add(options.sampan, "sampan")
             for name in ("examples/shop/shop.yaml", "examples/shop/orders.yaml", "modules/dist/orders.wasm"):
                 files.add(REPOSITORY / name, Path(name).name)
-        for part in [options.part] if options.part else ["small", "gateway"]:
+        for part in [options.part] if options.part else PARTS:
             run_part(part, options.image, cluster.work, options.cuts)
 
 

@@ -105,6 +105,13 @@ install_linux() {
   install /bin/busybox busybox-static; install /usr/sbin/nginx nginx-light; install /usr/bin/redis-server redis-server
   install /usr/bin/python3 python3; install openssl openssl
 }
+# What `sampan dev --linux` needs, and the programs of which .ci/usage/rootless-scenario makes its images.
+install_rootless() {
+  install rootlesskit rootlesskit; install slirp4netns slirp4netns; install newuidmap uidmap; install catatonit catatonit
+  install containerd containerd runc; install /bin/busybox busybox-static; install /usr/sbin/nginx nginx-light; install ps procps
+  install curl curl; install_postgres
+}
+install_postgres() { compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || apt_install --no-install-recommends postgresql; }
 # as_user COMMAND...: see .ci/setup/as-user.
 as_user() {
   if unshare --mount --net true 2>/dev/null; then

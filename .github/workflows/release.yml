@@ -1,4 +1,4 @@
-# Publishes a release when a tag vVERSION is pushed and the checks pass. Needs the secret SAMPAN_RELEASE_KEY: see docs/packaging.md.
+# Publishes a release when a tag vVERSION is pushed and the checks pass. Needs the secret SAMPAN_RELEASE_KEY: see CONTRIBUTING.md.
 name: release
 
 on:
@@ -52,8 +52,10 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/rust
+      # The build runs the program in a user namespace, under qemu.
+      - run: sudo apt-get update -q && sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: RUSTUP_ADD=1 tools/dist/toolchain "$TARGET"
-      - run: tools/dist/build "$TARGET"
+      - run: MUST_ORDER=1 tools/dist/build "$TARGET"
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: ${{ matrix.target }}

@@ -7,7 +7,7 @@ cross=${SAMPAN_CROSS_TOOLCHAIN:-${XDG_CACHE_HOME:-$HOME/.cache}/sampan-ci/cross}
 
 fail() { echo "error: $*" >&2; exit 1; }
 
-# select_zig TARGET: sets the directory `python` of the target's Zig, and its `python_lock`. docs/packaging.md says why there are two.
+# select_zig TARGET: sets the directory `python` of the target's Zig, and its `python_lock`. CONTRIBUTING.md says why there are two.
 select_zig() {
   local suffix=
   [[ $1 != *-darwin ]] || suffix=-macos
@@ -22,4 +22,9 @@ has_std() {
   local libraries
   libraries=$(rustc --print target-libdir --target "$1") || fail "rustc does not know the target \"$1\""
   compgen -G "$libraries/libstd-*.rlib" >/dev/null
+}
+
+# find_qemu PROCESSOR: prints the path of qemu-user for it, or nothing.
+find_qemu() {
+  PATH=$PATH:$cross/qemu/usr/bin type -P "qemu-$1" "qemu-$1-static" | head -n 1 || true
 }

@@ -4,7 +4,6 @@ spec:
     spec:
       hostNetwork: true
       volumes:
-        - {name: data, persistentVolumeClaim: {claimName: data}}
         - {name: ca, configMap: {name: ca}}
       containers:
         - name: my-app
@@ -12,5 +11,4 @@ spec:
             - {name: UPSTREAM, value: "$UPSTREAM"}
             - {name: SSL_CERT_FILE, value: /etc/ca/ca.crt}
           volumeMounts:
-            - {name: data, mountPath: /var/lib/sqlite}
             - {name: ca, mountPath: /etc/ca}

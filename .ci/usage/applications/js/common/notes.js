@@ -1,8 +1,13 @@
+import { env } from "node:process";
 import semver from "semver";
 import * as config from "wasi:config/store@0.2.0-rc.1";
 import { Database } from "./support/database.js";
 
 export { fail } from "./checks/failure.js";
+
+// The top level has the pod's variables and configuration.
+const upstream = env.UPSTREAM ?? "none";
+if (upstream !== config.get("UPSTREAM")) throw new Error(`UPSTREAM is ${upstream}`);
 
 export async function relay(url, note) {
   const response = await fetch(url, { method: "POST", headers: { "x-note": "yes" }, body: note });
@@ -23,7 +28,7 @@ export function process(note) {
     if (!error.message.includes("no such table")) throw error;
   }
   database.close();
-  return relay(config.get("UPSTREAM"), body);
+  return relay(upstream, body);
 }
 
 export function count() {

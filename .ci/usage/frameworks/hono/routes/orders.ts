@@ -1,0 +1,8 @@
+// The types move the lines of the compiled file.
+interface Order {
+  quantity: number;
+}
+
+export function placeOrder(quantity: Order["quantity"]): never {
+  throw new RangeError(`cannot order ${quantity}`); // THE ERROR
+}
