@@ -273,6 +273,7 @@ async fn start_kubelet(
         if let Err(error) = kubelet.run(shutdown).await {
             tracing::error!(error = %sampan_util::error::chain(&error), "the node failed");
         }
+        runtime.close();
         network.tear_down();
     });
     Ok(())

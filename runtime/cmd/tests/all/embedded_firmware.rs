@@ -123,6 +123,12 @@ fn with_cluster(probe: Probe, test: impl AsyncFnOnce(&Cluster)) {
         let cluster = builder.start().await.unwrap();
         tokio::time::timeout(TEST_TIMEOUT * 3, test(&cluster)).await.unwrap();
         cluster.stop().await.unwrap();
+
+        // A running node takes a listing for a log collector, and gives the short logs their files.
+        let logs = directory.data_dir().join("kubelet/logs");
+        std::fs::remove_dir_all(&logs).unwrap();
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert!(!logs.exists(), "the stopped node has written to its directory");
     };
     // Each test has a thread of its own.
     Privileges::usual().limit_this_thread().unwrap();

@@ -16,6 +16,7 @@ use sampan_store::journal::{Change, Journal};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 
 use crate::system;
 
@@ -67,12 +68,13 @@ impl State {
 }
 
 impl Collectors {
-    /// Begins to watch a directory, for as long as `threads` run. Calls `on_arrival` when a collector appears, or the watch
-    /// fails.
+    /// Begins to watch a directory, until `closed`: whoever deletes it after that lists it too. Calls `on_arrival` when a
+    /// collector appears, or the watch fails.
     pub(crate) fn watch(
         directory: PathBuf,
         journal: Arc<Journal>,
         threads: Handle,
+        closed: CancellationToken,
         on_arrival: impl Fn() + Send + Sync + 'static,
     ) -> Arc<Self> {
         let watcher = system::watch_listings(&directory);
@@ -84,7 +86,7 @@ impl Collectors {
         };
         let collectors = Arc::new(Self { directory, journal, threads, state: Mutex::new(state) });
         let shared = collectors.clone();
-        collectors.threads.spawn(async move {
+        let watch = async move {
             if was_present {
                 // The last run may have ended just as the collector came.
                 on_arrival();
@@ -93,6 +95,13 @@ impl Collectors {
             tracing::debug!(%error, "log collectors cannot be noticed; each log gets its file at once");
             *shared.state.lock() = State::Unwatched;
             on_arrival();
+        };
+        collectors.threads.spawn(async move {
+            tokio::select! {
+                biased;
+                () = closed.cancelled() => {}
+                () = watch => {}
+            }
         });
         collectors
     }

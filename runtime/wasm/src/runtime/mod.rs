@@ -35,6 +35,7 @@ use sampan_resources::limits;
 use sampan_store::journal::Journal;
 use tokio::sync::{broadcast, watch};
 use tokio_stream::wrappers::BroadcastStream;
+use tokio_util::sync::CancellationToken;
 
 use self::linked::LinkedContainer;
 pub use self::node::NodeFacts;
@@ -138,6 +139,8 @@ struct Inner {
     records: Records,
     /// Logs are held only once this is set.
     collectors: OnceLock<Arc<Collectors>>,
+    /// Ends the work in the background: see [`WasmRuntime::close`].
+    closed: CancellationToken,
     threads: GuestThreads,
     abandoned: AbandonedThreads,
     volumes: Arc<Volumes>,
@@ -185,7 +188,9 @@ impl WasmRuntime {
             .map_err(|error| RuntimeError::Start { why: format!("wasmtime: {error:#}") })?;
         let threads =
             GuestThreads::start(config.threads).map_err(io_error("starting the guests' threads"))?;
-        threads.batch().spawn(Sessions::sweep_forever(Arc::downgrade(&sessions)));
+        let closed = CancellationToken::new();
+        let sweeps = Sessions::sweep_forever(Arc::downgrade(&sessions));
+        threads.batch().spawn(closed.clone().run_until_cancelled_owned(sweeps));
         if config.tune_host {
             limits::raise_memory_maps();
         }
@@ -212,6 +217,7 @@ impl WasmRuntime {
             artifacts,
             records,
             collectors: OnceLock::new(),
+            closed,
             threads,
             abandoned: AbandonedThreads::default(),
             volumes: Arc::default(),
@@ -228,6 +234,12 @@ impl WasmRuntime {
         };
         let inner = Arc::new(inner);
         Ok(Self { _end: Arc::new(EndOnDrop(inner.clone())), inner })
+    }
+
+    /// Ends the work that the runtime does on its directories by itself. They are then free for their owner to delete, or
+    /// for the node's next start, while clones of this runtime may still exist.
+    pub fn close(&self) {
+        self.inner.closed.cancel();
     }
 
     /// The machine's limits for the runtime.

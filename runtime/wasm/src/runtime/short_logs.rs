@@ -17,7 +17,9 @@ impl WasmRuntime {
         let on_arrival = move || inner.upgrade().iter().for_each(Inner::flush_all_logs);
         let journal = self.inner.config.journal.clone();
         let threads = self.inner.threads.batch().clone();
-        self.inner.collectors.get_or_init(|| Collectors::watch(directory, journal, threads, on_arrival));
+        let closed = self.inner.closed.clone();
+        let watch = || Collectors::watch(directory, journal, threads, closed, on_arrival);
+        self.inner.collectors.get_or_init(watch);
     }
 
     /// Gives their files to the logs that an earlier run of the node has spared them.

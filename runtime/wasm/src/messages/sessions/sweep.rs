@@ -16,7 +16,7 @@ const SAVE_INTERVAL: u32 = 6;
 const REMINDER_INTERVAL: u32 = 24;
 
 impl Sessions {
-    /// Sweeps once an hour, as long as the runtime exists.
+    /// Sweeps once an hour, until the runtime is closed.
     pub(crate) async fn sweep_forever(sessions: Weak<Self>) {
         loop {
             tokio::time::sleep(HOUR).await;
