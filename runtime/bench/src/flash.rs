@@ -14,8 +14,9 @@ use crate::report::{megabytes, row};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const MINUTES_A_DAY: u64 = 24 * 60;
-/// By then the CronJob has its three old Jobs, and deletes one for each new one, and the images are compiled.
-const WARM_UP: Duration = Duration::from_secs(4 * 60);
+/// By then the CronJob has its three old Jobs, and deletes one for each new one, and the images are compiled. The
+/// store has also written its daily snapshot, which a count of some minutes would multiply.
+const WARM_UP: Duration = Duration::from_secs(6 * 60);
 
 /// What runs on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
