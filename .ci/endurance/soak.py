@@ -1,27 +1,26 @@
-"""Checks that churn leaks nothing in a server's heap, and prints the curve of its memory.
+"""Checks that churn leaks nothing in the heaps of a server and an agent, and prints their curves. Run it as root.
 
-Twenty pods run throughout. Each round is a rollout, a Job, a namespace with an application, and a custom resource
-definition with objects; all have new names, and are deleted again.
+Twenty pods run throughout. Each round is a rollout, a Job on each machine, a namespace with an application, and a custom resource
+definition with objects; all have new names, and are deleted again. Only Rust's heap is counted; memory cgroups bound the rest.
 """
 
 import argparse
-import os
-import re
 import time
 from pathlib import Path
+from statistics import linear_regression
 
-from harness import Client, Cluster, Failure, Object, failed, isolate, live_bytes, passed, until
+from day_lab import Lab
+from harness import Client, Failure, Object, failed, passed, until
 
 DEPLOYMENTS = "/apis/apps/v1/namespaces/{}/deployments"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-# Seconds between two points of the curve.
-INTERVAL = 30
-PODS_PER_ROUND = 8
-# The most bytes by which the live heap may grow for each pod, and the fewest pods between which that can be seen.
+JOBS = "/apis/batch/v1/namespaces/default/jobs"
+# The least seconds of a round. Some parts keep what is new for 15 minutes, so they must not see a rising pace.
+ROUND_SECONDS = 6
+# The pods of a Job.
+PODS = 60
+# The most bytes by which a live heap may grow for each pod of its machine's Jobs.
 MAX_GROWTH = 50
-MIN_PODS = 2000
-# The heap of C libraries and its free space are not counted as live, so the whole process has a limit too.
-MAX_ANONYMOUS_MIB = 80
 
 
 def template(app: str, version: int) -> Object:
@@ -59,12 +58,20 @@ def rollout(api: Client, number: int) -> None:
     await_rollout(api, path)
 
 
-def job(api: Client, number: int) -> None:
-    jobs, name = "/apis/batch/v1/namespaces/default/jobs", f"job-{number}"
-    pod = {"restartPolicy": "Never", "containers": [{"name": "hello", "image": "sampan/hello"}]}
-    api.call("POST", jobs, {"metadata": {"name": name}, "spec": {"completions": 3, "parallelism": 3, "template": {"spec": pod}}})
-    until(name, lambda: api.get(f"{jobs}/{name}").get("status", {}).get("succeeded") == 3)
-    api.delete(f"{jobs}/{name}")
+def jobs(api: Client, number: int) -> None:
+    names = {node: f"job-{node}-{number}" for node in ("server", "agent")}
+    for node, name in names.items():
+        pod: Object = {"restartPolicy": "Never", "containers": [{"name": "hello", "image": "sampan/hello"}]}
+        pod["nodeSelector"] = {"kubernetes.io/hostname": node}
+        spec = {"completions": PODS, "parallelism": 5, "template": {"spec": pod}}
+        api.call("POST", JOBS, {"metadata": {"name": name}, "spec": spec})
+    for name in names.values():
+        await_job(api, f"{JOBS}/{name}")
+        api.delete(f"{JOBS}/{name}")
+
+
+def await_job(api: Client, path: str) -> None:
+    until(path, lambda: api.get(path).get("status", {}).get("succeeded") == PODS)
 
 
 def namespace(api: Client, number: int) -> None:
@@ -94,75 +101,49 @@ def definition(api: Client, number: int) -> None:
     api.delete(f"{DEFINITIONS}/{plural}.{group}")
 
 
-class Curve:
-    """Keeps the server's live bytes after each round, and prints them beside its anonymous memory."""
+def growth_per_pod(live_mib: list[float]) -> float:
+    """By how many bytes a curve rises for each pod in its second half. The bounded parts fill during the first.
 
-    def __init__(self, api: Client, pid: int) -> None:
-        self.api, self.pid, self.begun, self.due = api, pid, time.monotonic(), 0.0
-        self.live: list[int] = []
-        print("minutes  rounds  anonymous MiB  least live MiB since the last line")
-        self.printed = 0
-        self.peak_mib = 0.0
-
-    def record(self) -> None:
-        self.live.append(live_bytes(self.api.send("GET", "/metrics")[1]))
-        now = time.monotonic()
-        if now < self.due:
-            return
-        found = re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{self.pid}/status").read_text())
-        if not found:
-            raise Failure("the server has ended")
-        self.peak_mib = max(self.peak_mib, int(found[1]) / 1024)
-        least = min(self.live[self.printed :]) / 2**20
-        print(f"{(now - self.begun) / 60:7.1f}  {len(self.live):6}  {int(found[1]) / 1024:13.1f}  {least:6.2f}", flush=True)
-        self.due, self.printed = now + INTERVAL, len(self.live)
-
-
-def growth_per_pod(live: list[int]) -> float:
-    """By how many bytes the floor of the curve rises for each pod, from its second third to its last.
-
-    The bounded parts fill during the first third. After that they are emptied again and again, so the least value of a third
-    is one with all of them nearly empty.
+    The store's buffers make it jump by a megabyte or two, so this is the slope of a line through all its points.
     """
-    third = len(live) // 3
-    if third * PODS_PER_ROUND < MIN_PODS:
-        raise Failure(f"{len(live)} rounds are too few to show a small leak; give --churn more minutes")
-    return (min(live[-third:]) - min(live[-2 * third : -third])) / (third * PODS_PER_ROUND)
+    judged = live_mib[len(live_mib) // 2 :]
+    return linear_regression(range(len(judged)), judged).slope * 2**20 / PODS
 
 
-def soak(api: Client, pid: int, options: argparse.Namespace) -> None:
-    deploy(api, "default", "standing", 17)
-    deploy(api, "default", "rolling", 3)
-    curve = Curve(api, pid)
-    end = time.monotonic() + options.churn * 60
-    while time.monotonic() < end:
-        for step in (rollout, job, namespace, definition):
-            step(api, len(curve.live) + 1)
-        curve.record()
-    growth = growth_per_pod(curve.live)
-    results = {
-        f"the heap grows by {growth:.0f} bytes for each pod, of at most {MAX_GROWTH}": growth <= MAX_GROWTH,
-        f"the process had {curve.peak_mib:.0f} MiB, of at most {MAX_ANONYMOUS_MIB}": curve.peak_mib <= MAX_ANONYMOUS_MIB,
-        "the metrics name no removed custom resource": "soak.example" not in api.send("GET", "/metrics")[1],
-    }
-    for text, holds in results.items():
-        if holds:
-            passed(text)
-        else:
-            failed(text)
+def churn(lab: Lab, rounds: int) -> dict[str, list[float]]:
+    """Returns each machine's live MiB after each round."""
+    api, begun = lab.api(), time.monotonic()
+    curves: dict[str, list[float]] = {machine.name: [] for machine in lab.machines}
+    for number in range(1, rounds + 1):
+        due = time.monotonic() + ROUND_SECONDS
+        for step in (rollout, jobs, namespace, definition):
+            step(api, number)
+        time.sleep(max(0, due - time.monotonic()))
+        for machine in lab.machines:
+            machine.check_alive()
+            curves[machine.name].append(machine.usage().live_mib)
+        usage = "; ".join(f"{machine.describe()}, {curves[machine.name][-1]:5.2f} MiB live" for machine in lab.machines)
+        print(f"{(time.monotonic() - begun) / 60:5.1f}  round {number:3}  {usage}", flush=True)
+    return curves
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("sampan")
-    parser.add_argument("--churn", type=float, default=45, help="minutes of churn")
+    parser.add_argument("sampan", type=Path)
+    parser.add_argument("--rounds", type=int, default=450, help="with fewer, the bounded parts look like a leak")
+    parser.add_argument("--memory", default="128M", help="of each machine")
     options = parser.parse_args()
-    isolate()
-    os.environ["SAMPAN_COUNT_HEAP"] = "1"
-    with Cluster("soak", options.sampan) as cluster:
-        server = cluster.start_node("server", "server", "--bind-address", "127.0.0.1", "--log-level", "warn")
-        cluster.await_api()
-        soak(cluster.api(), server.pid, options)
+    with Lab("soak", options.sampan, options.memory, options.memory) as lab:
+        lab.start()
+        api = lab.api()
+        deploy(api, "default", "standing", 17)
+        deploy(api, "default", "rolling", 3)
+        for name, curve in churn(lab, options.rounds).items():
+            growth = growth_per_pod(curve)
+            report = passed if growth <= MAX_GROWTH else failed
+            report(f"the {name}'s heap grows by {growth:.0f} bytes for each pod, of at most {MAX_GROWTH}")
+        if "soak.example" in lab.api().send("GET", "/metrics")[1]:
+            raise Failure("the metrics name a removed custom resource")
 
 
 if __name__ == "__main__":
