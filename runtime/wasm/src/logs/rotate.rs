@@ -12,16 +12,9 @@ use flate2::write::GzEncoder;
 use jiff::Timestamp;
 use sampan_util::file::{AtomicFile, Durability, Mode};
 
-use crate::system;
-
 /// A log that fills a file faster than this is not compressed: its files would be removed soon after, and the
 /// node's other containers need the CPU time.
 const MIN_ROTATION_TIME: Duration = Duration::from_secs(5);
-/// From this length on, a file's blocks are allocated ahead of its lines. Each allocation makes ext4 write three more blocks
-/// twice, which is nearly half of what a minute of a steady log costs the device.
-const ALLOCATE_FROM: u64 = 16 << 10;
-/// The most bytes that are allocated ahead.
-const MAX_AHEAD: u64 = 128 << 10;
 
 /// When a log is rotated and how much of it is kept; the defaults are the kubelet's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +43,6 @@ pub(super) struct LogFile {
     rotation: Rotation,
     file: Option<File>,
     bytes: u64,
-    /// Up to where the file's blocks were allocated ahead.
-    allocated: u64,
     rotated_bytes: u64,
     written_since_rest: bool,
     /// When the file was last rotated.
@@ -67,7 +58,6 @@ impl LogFile {
             rotation,
             file: None,
             bytes: 0,
-            allocated: 0,
             rotated_bytes: 0,
             written_since_rest: false,
             put_aside: None,
@@ -102,24 +92,10 @@ impl LogFile {
             let (now, later) = rest.split_at(length_to_line_end(rest, room));
             self.open()?.write_all(now)?;
             self.bytes += now.len() as u64;
-            self.allocate_ahead();
             self.written_since_rest = true;
             rest = later;
         }
         Ok(())
-    }
-
-    /// Allocates further blocks if the file has used its own: as many as it has, and none that it will not fill.
-    fn allocate_ahead(&mut self) {
-        let Some(file) = &self.file else { return };
-        if self.bytes < self.allocated.max(ALLOCATE_FROM) {
-            return;
-        }
-        let room = self.rotation.max_bytes.saturating_sub(self.bytes);
-        let ahead = self.bytes.min(MAX_AHEAD).min(room);
-        // After a failure, the lines only cost more writes.
-        drop(system::reserve(file, self.bytes, ahead));
-        self.allocated = self.bytes + ahead;
     }
 
     /// Syncs all files of the log, and the directories of its container, its pod and all pods.
@@ -161,7 +137,6 @@ impl LogFile {
         let aside = suffixed(&self.path, &time);
         fs::rename(&self.path, &aside)?;
         self.bytes = 0;
-        self.allocated = 0;
         self.prune_and_compress()
     }
 
@@ -280,24 +255,6 @@ mod tests {
         assert!(written.ends_with(&kept) && kept.starts_with("line "), "{kept}");
         let on_disk: u64 = rotated.iter().chain([&path]).map(|p| fs::metadata(p).unwrap().len()).sum();
         assert_eq!(log.bytes_on_disk(), on_disk);
-    }
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn blocks_are_allocated_in_steps_ahead_of_the_lines() {
-        use std::os::unix::fs::MetadataExt as _;
-
-        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
-        let path = directory.path().join("0.log");
-        let mut log = LogFile::new(path.clone(), Rotation::default());
-        let mut allocated = Vec::new();
-        for batch in 1..=8 {
-            log.append(&[b'\n'; 64 << 10]).unwrap();
-            let file = fs::metadata(&path).unwrap();
-            assert_eq!(file.len(), batch << 16);
-            allocated.push(file.blocks() / 2);
-        }
-        assert_eq!(allocated, [128, 256, 256, 384, 384, 512, 512, 640], "in KiB");
     }
 
     #[test]

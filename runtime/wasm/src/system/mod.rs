@@ -48,8 +48,6 @@ sampan_util::by_system! {
     pub(crate) fn cached_file_type(directory: &File, path: &Path, links: FollowSymlinks, medium: Medium) -> io::Result<FileType>;
     /// Reads as much as the kernel has in memory; fails if that is nothing, or if it cannot tell.
     pub(crate) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// Allocates the blocks of a part of a file, whose length stays as it is.
-    pub(crate) fn reserve(file: &File, offset: u64, length: u64) -> io::Result<()>;
     /// A file that does not block, and gives an event of inotify whenever a directory, or one in it, is listed.
     pub(crate) fn watch_listings(directory: &Path) -> io::Result<File>;
     /// Opens the network namespace of the calling thread.

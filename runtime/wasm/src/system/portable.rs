@@ -41,10 +41,6 @@ pub(super) fn is_in_memory(_: &Path) -> bool {
     false
 }
 
-pub(super) fn reserve(_: &File, _: u64, _: u64) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
 pub(super) fn watch_listings(_: &Path) -> io::Result<File> {
     Err(io::ErrorKind::Unsupported.into())
 }

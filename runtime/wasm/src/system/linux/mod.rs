@@ -8,7 +8,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use cap_primitives::fs::FollowSymlinks;
-use rustix::fs::{FallocateFlags, FileType, Mode, OFlags, ResolveFlags, inotify};
+use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, inotify};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Socket};
@@ -65,10 +65,6 @@ pub(super) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> io::Re
     // The largest offset would stand for the file's own position.
     let offset = offset.min(u64::MAX - 1);
     Ok(rustix::io::preadv2(file, &mut [io::IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)?)
-}
-
-pub(super) fn reserve(file: &File, offset: u64, length: u64) -> io::Result<()> {
-    Ok(rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, offset, length)?)
 }
 
 pub(super) fn own_network_namespace() -> io::Result<File> {
