@@ -120,7 +120,7 @@ async fn read(
 ) -> Result<(), kube::Error> {
     let encode = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
     let root = if source.api_version == "v1" { "api" } else { "apis" };
-    let namespace = coverage.namespace.filter(|_| source.is_namespaced);
+    let namespace = if source.is_namespaced { coverage.namespace } else { None };
     let namespace = namespace.map(|name| format!("/namespaces/{}", encode(name))).unwrap_or_default();
     let Source { api_version, plural, fields, .. } = source;
     let list =

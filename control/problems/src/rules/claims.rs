@@ -19,10 +19,10 @@ pub(crate) fn claim(inspection: &mut Inspection, claim: &Value) {
 }
 
 pub(crate) fn volume(inspection: &mut Inspection, volume: &Value) {
-    let Some(holder) = annotation(volume, VOLUME_NODE).filter(|_| text(volume, "/status/phase") == "Bound")
-    else {
+    if text(volume, "/status/phase") != "Bound" {
         return;
-    };
+    }
+    let Some(holder) = annotation(volume, VOLUME_NODE) else { return };
     let claim = ObjectName {
         api_version: "v1".to_owned(),
         kind: "PersistentVolumeClaim".to_owned(),

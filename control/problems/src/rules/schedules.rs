@@ -89,8 +89,8 @@ impl Schedules {
             let Some(object) = &runs.object else { continue };
             found.extend(failing(object, runs));
             // A node that stands in runs its schedules, and tells of that when it returns.
-            if let Some((due, is_active)) =
-                runs.missed.filter(|_| !is_away(inspection.site_of_namespace(&object.namespace)))
+            if let Some((due, is_active)) = runs.missed
+                && !is_away(inspection.site_of_namespace(&object.namespace))
             {
                 found.push(missed(object, due, is_active));
             }

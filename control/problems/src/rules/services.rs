@@ -57,7 +57,7 @@ pub(crate) fn report_conflicts(inspection: &mut Inspection) {
         holders.sort();
         let mut by_site: BTreeMap<Option<String>, Vec<_>> = BTreeMap::new();
         for (service, is_shared) in &holders {
-            let site = inspection.site_of_namespace(&service.namespace).filter(|_| !is_shared);
+            let site = if *is_shared { None } else { inspection.site_of_namespace(&service.namespace) };
             by_site.entry(site.cloned()).or_default().push(service);
         }
         for (site, services) in by_site {

@@ -170,7 +170,9 @@ pub(crate) async fn with_progress<T>(
             }
             return done;
         }
-        if let Some(progress) = store.progress(key).filter(|_| importer.has_terminal) {
+        if importer.has_terminal
+            && let Some(progress) = store.progress(key)
+        {
             // If the terminal was closed, the work continues.
             let _ = write!(terminal, "\r\x1b[K{}", line(name, progress)).and_then(|()| terminal.flush());
             drawn = true;

@@ -170,7 +170,9 @@ impl ServiceInputs<'_> {
         protocol: Protocol,
         of: impl Fn(&CachedEndpoint) -> bool,
     ) -> Vec<Endpoint> {
-        if let Some(address) = self.local.filter(|_| protocol == Protocol::Tcp) {
+        if protocol == Protocol::Tcp
+            && let Some(address) = self.local
+        {
             return vec![Endpoint { address, locality: Locality::Here }];
         }
         let (mut ready, mut ending) = (Vec::new(), Vec::new());

@@ -83,10 +83,12 @@ impl Reporter {
         }
         let mut inspection = Inspection::new(Timestamp::now());
         Box::pin(self.add_machines(&mut inspection, machine, &status)).await;
-        if let Some(node) = node.as_ref().filter(|_| self.health.liveness().problem().is_none()) {
+        if let Some(node) = node.as_ref()
+            && self.health.liveness().problem().is_none()
+        {
             node.visit_pods(&mut |pod| inspection.add(pod));
         }
-        if let Some(server) = server.filter(|_| is_serving) {
+        if is_serving && let Some(server) = server {
             let client = own_client(&server);
             add_offers(&mut inspection, &server, &client).await;
             let without_pods_of = node.is_some().then_some(self.settings.name.as_str());
