@@ -46,6 +46,11 @@ fn identity(pem: &str) -> Arc<CertifiedKey> {
     ClientIdentity::from_pem(pem.as_bytes(), pem.as_bytes()).unwrap().0
 }
 
+/// An error's text up to the present time, which may be another second in the next handshake.
+fn without_time(error: impl ToString) -> String {
+    error.to_string().split("verification time").next().unwrap().to_owned()
+}
+
 /// The result of a handshake, which must be the same in TLS 1.2 and 1.3.
 async fn connect(trust: Trust, host: &str, server: Arc<CertifiedKey>) -> Result<(), String> {
     let mut results = Vec::new();
@@ -58,7 +63,7 @@ async fn connect(trust: Trust, host: &str, server: Arc<CertifiedKey>) -> Result<
         let (near, far) = tokio::io::duplex(1 << 16);
         let client = handshake(Arc::new(client_config(trust.clone(), None).unwrap()), host, Box::new(near));
         let (client, _) = tokio::join!(client, TlsAcceptor::from(Arc::new(config)).accept(far));
-        results.push(client.map(drop).map_err(|error| error.to_string()));
+        results.push(client.map(drop).map_err(without_time));
     }
     assert_eq!(results[0], results[1]);
     results.remove(0)
@@ -199,7 +204,7 @@ async fn accept(
         let (_client, server) =
             tokio::join!(handshake(Arc::new(config), HOST, Box::new(near)), acceptor.accept(far));
         let name = server.map(|stream| common_name(stream.get_ref().1.peer_certificates()?.first()?));
-        results.push(name.map_err(|error| error.to_string()));
+        results.push(name.map_err(without_time));
     }
     assert_eq!(results[0], results[1]);
     results.remove(0)
