@@ -112,7 +112,7 @@ impl SecretCoverage {
                 // The messages of a machine are sampan's own.
                 kind => self.is_complete || kind == "Machine",
             };
-            if let Some(message) = problem.get_mut("message").filter(|_| !is_safe) {
+            if !is_safe && let Some(message) = problem.get_mut("message") {
                 *message = crate::mask::REDACTED.into();
             }
         }

@@ -23,7 +23,9 @@ const WATCHED_OPTIMISE_AFTER: Duration = Duration::from_secs(300);
 
 pub(super) fn run(mut args: DevArgs) -> Result<ExitCode, CommandError> {
     check(&args)?;
-    if let Some(directory) = args.session.inside.take().filter(|_| LINUX_CONTAINERS.is_built) {
+    if let Some(directory) = args.session.inside.take()
+        && LINUX_CONTAINERS.is_built
+    {
         return serve_inside(args, &Inside::connect(directory)?);
     }
     if args.session.child_dir.is_none() {

@@ -123,9 +123,9 @@ pub(super) async fn connect(proxy: &Proxy, host: &str, port: u16) -> Result<Boxe
 /// Sends a request to the Service that its URL names.
 pub(super) async fn send(proxy: &Proxy, request: Request<Bytes>) -> Result<Response<Bytes>, Cause> {
     let (mut head, body) = request.into_parts();
-    let authority = head.uri.authority().filter(|_| head.uri.scheme_str() == Some("http")).cloned();
-    let authority =
-        authority.ok_or_else(|| format!("expected http://NAME.NAMESPACE:PORT/PATH, not {}", head.uri))?;
+    let (Some("http"), Some(authority)) = (head.uri.scheme_str(), head.uri.authority().cloned()) else {
+        return Err(format!("expected http://NAME.NAMESPACE:PORT/PATH, not {}", head.uri).into());
+    };
     let stream = connect(proxy, authority.host(), authority.port_u16().unwrap_or(80)).await?;
     head.headers.entry(header::HOST).or_insert(authority.as_str().parse()?);
     head.uri = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();

@@ -78,7 +78,10 @@ pub fn has_linux(args: &SessionArgs, cluster: &ClusterArgs) -> Result<bool, Comm
 impl Kind {
     /// Opens the cluster of a command, if this is its process, and completes `cluster` for it.
     fn throwaway(args: &SessionArgs, cluster: &mut ClusterArgs) -> Result<Option<Self>, CommandError> {
-        let Some(path) = args.child_dir.as_ref().filter(|_| !args.command.is_empty()) else {
+        if args.command.is_empty() {
+            return Ok(None);
+        }
+        let Some(path) = &args.child_dir else {
             return Ok(None);
         };
         let directory = throwaway::Directory::open(path.clone());

@@ -74,8 +74,8 @@ impl Readiness {
                 continue;
             }
             // Of an earlier process's status, only a pod's end still holds.
-            let ended =
-                inner.pod.status.as_ref().filter(|_| spec::is_terminal(spec::reported_phase(&inner.pod)));
+            let has_ended = spec::is_terminal(spec::reported_phase(&inner.pod));
+            let ended = if has_ended { inner.pod.status.as_ref() } else { None };
             let object = serde_json::json!({
                 "apiVersion": "v1",
                 "kind": "Pod",

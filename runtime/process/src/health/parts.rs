@@ -119,7 +119,10 @@ impl Health {
     /// The UIDs of the pods that this process runs and has not seen ready; `None` until its node is ready.
     pub fn unready_pods(&self) -> Option<HashSet<String>> {
         let Some(node) = self.parts().node else { return Some(HashSet::new()) };
-        let pods = node.pods().filter(|_| node.has_reported())?;
+        let pods = node.pods()?;
+        if !node.has_reported() {
+            return None;
+        }
         Some(pods.into_iter().filter(|pod| !pod.is_ready).map(|pod| pod.uid).collect())
     }
 

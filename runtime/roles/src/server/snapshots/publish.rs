@@ -90,7 +90,7 @@ impl Target {
     fn due(&self, status: &Status) -> Option<Timestamp> {
         let is_same =
             status.destination == self.settings.destination && status.schedule == self.settings.schedule;
-        status.next_time.filter(|_| is_same)
+        if is_same { status.next_time } else { None }
     }
 }
 
