@@ -34,6 +34,7 @@ pub mod static_pods;
 pub mod status;
 mod system;
 mod timers;
+mod turns;
 pub mod unsent_logs;
 pub mod volumes;
 

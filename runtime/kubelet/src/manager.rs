@@ -37,6 +37,7 @@ use crate::pod::{admission, health, phase, plan, resize, spec, status};
 use crate::server::counters::NodeCounters;
 use crate::server::rates::Rates;
 use crate::timers::Timers;
+use crate::turns::Turns;
 
 pub use readiness::{PodReadiness, Readiness};
 use slots::{Inner, Slots};
@@ -53,6 +54,8 @@ pub struct Manager {
     probes: Timers<Instant>,
     /// Limits how many probes run at the same time.
     probe_permits: Semaphore,
+    /// Limits how many pods are removed at the same time.
+    removals: Turns,
     /// The runtime's containers when the agent started, by pod UID.
     found: Mutex<Inventory>,
     /// The rates of CPU usage.
@@ -81,6 +84,7 @@ impl Manager {
             timers: Timers::default(),
             probes: Timers::default(),
             probe_permits: Semaphore::new(probing::MAX_CONCURRENT_PROBES),
+            removals: Turns::default(),
             found: Mutex::new(found),
             rates: Rates::default(),
             counters: NodeCounters::default(),
@@ -415,10 +419,13 @@ impl Manager {
 
     /// Removes everything of a pod, then sends the event for that.
     async fn remove_pod(self: Arc<Self>, slot: Arc<Slot>, pod: Arc<Pod>) {
-        // From here on, only the record of runs knows the pod's outcome.
-        run::save(&self.context.runs).await;
-        let (records, sandboxes) = slot.runtime_objects();
-        remove::pod(&self.context, &pod, &records, &sandboxes).await;
+        let removal = async {
+            // From here on, only the record of runs knows the pod's outcome.
+            run::save(&self.context.runs).await;
+            let (records, sandboxes) = slot.runtime_objects();
+            remove::pod(&self.context, &pod, &records, &sandboxes).await;
+        };
+        self.removals.take(removal).await;
         self.handle_event(&slot, Event::Removed);
     }
 }

@@ -499,7 +499,7 @@ impl Machine {
             return response;
         }
         let core = Arc::clone(&self.shared.core);
-        self.shared.config.background.run(move || core.range(&request, bytes)).await
+        self.shared.read(move || core.range(&request, bytes)).await
     }
 
     /// Follows a range, see [`crate::Storage::watch`].

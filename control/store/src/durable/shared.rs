@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::checkpointer::Job;
 use super::config::{Background, DurableConfig};
@@ -27,6 +27,8 @@ const RETRY: Duration = Duration::from_secs(1);
 pub const WRITE_RETRY_LIMIT: Duration = Duration::from_secs(30);
 /// At least so many records of history are swept by a checkpoint or a transaction of its own.
 const SWEEP: usize = 1_000;
+/// The most reads from the tables at a time. Each needs a thread, which keeps a decompressor of 100 kB and the allocator's caches.
+const MAX_READS: usize = 4;
 
 /// The log under the machine, as far as the machine needs it.
 pub trait DurableLog: Send + Sync + 'static {
@@ -46,6 +48,8 @@ pub(super) struct Shared {
     pub(super) writer: Mutex<()>,
     /// Locked while they are written; `None` once the store is closed.
     pub(super) tables: Mutex<Option<Tables>>,
+    /// A read from the tables holds a permit.
+    reads: Arc<Semaphore>,
     pub(super) log_bytes: AtomicU64,
     /// What volatile entries since the last checkpoint take in the memory of the log.
     pub(super) passed: AtomicUsize,
@@ -121,6 +125,7 @@ impl Shared {
             tables_disk: disks.1,
             writer: Mutex::new(()),
             tables: Mutex::new(Some(tables)),
+            reads: Arc::new(Semaphore::new(MAX_READS)),
             log_bytes: AtomicU64::new(0),
             passed: AtomicUsize::new(0),
             log: OnceLock::new(),
@@ -131,6 +136,25 @@ impl Shared {
             progressed: Condvar::new(),
             moved: watch::channel(()).0,
         }
+    }
+
+    /// Reads from the tables when a permit is free.
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        if self.config.background == Background::Inline {
+            return work();
+        }
+        // A task of its own holds the permit: the caller may be the response to a client that has stopped reading.
+        let reads = Arc::clone(&self.reads);
+        let read = sampan_util::spawn(async move {
+            let _permit = reads.acquire().await;
+            Background::Threads.run(work).await
+        });
+        read.await.map_err(|error| StorageError::Unavailable {
+            why: format!("reading the store failed: {error}"),
+        })?
     }
 
     pub(super) fn progress(&self) -> Progress {

@@ -1,6 +1,6 @@
 //! The machine with a log that orders commands for it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::*;
 use crate::types::Op;
@@ -195,6 +195,28 @@ async fn the_tables_get_nothing_that_the_log_could_still_lose() {
         }
         assert_eq!(machine.checkpointed().applied, machine.applied());
     }
+}
+
+#[tokio::test]
+async fn four_reads_run_at_a_time_and_callers_that_stall_hold_up_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Machine::open(config(dir.path())).await.unwrap().machine;
+    let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let mut stalled = Vec::new();
+    for _ in 0..20 {
+        let (running, most) = (running.clone(), most.clone());
+        let mut read = Box::pin(machine.shared.read(move || {
+            most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            running.fetch_sub(1, Ordering::SeqCst);
+            Ok(())
+        }));
+        assert!(futures::poll!(&mut read).is_pending());
+        stalled.push(read);
+    }
+    let last = tokio::time::timeout(std::time::Duration::from_secs(60), machine.shared.read(|| Ok(())));
+    last.await.unwrap().unwrap();
+    assert!((1..=4).contains(&most.load(Ordering::SeqCst)), "{most:?}");
 }
 
 mod volatile;
