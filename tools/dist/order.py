@@ -18,6 +18,8 @@ from pathlib import Path
 TOUR = Path(__file__).with_name("tour")
 # With fewer functions, the tour has not been traced.
 MIN_FUNCTIONS = 5000
+# The functions in a line of the script, within which the linker chooses the order. It searches all sections again for each line.
+GROUP = 64
 
 
 def link(command: list[str], output: Path, *options: str) -> None:
@@ -52,7 +54,8 @@ def with_aliases(names: list[str], program: Path) -> list[str]:
 
 def script(functions: list[str]) -> str:
     """A linker script, because Zig refuses --symbol-ordering-file. In quotes, a name is no pattern."""
-    lines = "".join(f'*(".text.{name}" ".text.unlikely.{name}")\n' for name in functions)
+    sections = [f'".text.{name}" ".text.unlikely.{name}"' for name in functions]
+    lines = "".join(f"*({' '.join(sections[first : first + GROUP])})\n" for first in range(0, len(sections), GROUP))
     return f"SECTIONS {{ .text.hot : {{\n{lines}}} }} INSERT BEFORE .text;\n"
 
 
