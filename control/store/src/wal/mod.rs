@@ -252,7 +252,10 @@ impl Wal {
             // It is not known what of it the device holds: its beginning is wiped if the device lets
             // us, and what is left behind never follows from the frames that come next.
             self.unsure = true;
-            if let Err(error) = segment.take_back() {
+            // A log that was opened on a read-only disk fails like this with each record, and the node reports that disk.
+            if let Err(error) = segment.take_back()
+                && !self.segments.disk().met_read_only()
+            {
                 tracing::warn!(%error, "failed to erase a refused write from the log");
             }
             if sampan_util::kept::is_media_error(&error) {

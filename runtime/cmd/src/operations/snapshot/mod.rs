@@ -359,7 +359,10 @@ fn revocations(tls: &Path) -> String {
 }
 
 fn describe(summary: &Summary) -> String {
-    let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "unknown".to_owned());
+    let or = |text: &Option<String>| match text.as_deref() {
+        None | Some("") => "unknown".to_owned(),
+        Some(text) => text.to_owned(),
+    };
     let created = summary.created.map_or_else(|| "unknown".to_owned(), |at| at.to_string());
     format!(
         "created   {created}\ncluster   {}\nnode      {}\nversion   {}\nrevision  {}\nkeys      {}\nsize      {}\nsha256    {}\nsealed    {}\nidentity  {}\n{}",
