@@ -1,7 +1,6 @@
 //! One timer for all pods: each pod has at most one time at which it is due.
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
@@ -39,7 +38,8 @@ impl ClockReading for Instant {
 #[derive(Debug)]
 struct State<T> {
     deadlines: HashMap<String, T>,
-    heap: BinaryHeap<Reverse<(T, String)>>,
+    /// The same, by time.
+    queue: BTreeSet<(T, String)>,
 }
 
 /// The times at which pods are due.
@@ -51,7 +51,7 @@ pub(crate) struct Timers<T> {
 
 impl<T: ClockReading> Default for Timers<T> {
     fn default() -> Self {
-        let state = State { deadlines: HashMap::new(), heap: BinaryHeap::new() };
+        let state = State { deadlines: HashMap::new(), queue: BTreeSet::new() };
         Self { state: Mutex::new(state), changed: Notify::new() }
     }
 }
@@ -60,16 +60,16 @@ impl<T: ClockReading> Timers<T> {
     /// Sets, moves or (with `None`) clears a pod's time.
     pub(crate) fn set(&self, uid: &str, at: Option<T>) {
         let mut state = self.state.lock();
-        let Some(at) = at else {
-            state.deadlines.remove(uid);
-            return;
-        };
-        if state.deadlines.get(uid) == Some(&at) {
+        if state.deadlines.get(uid) == at.as_ref() {
             return;
         }
+        if let Some((uid, former)) = state.deadlines.remove_entry(uid) {
+            state.queue.remove(&(former, uid));
+        }
+        let Some(at) = at else { return };
         state.deadlines.insert(uid.to_owned(), at);
-        let first = state.heap.peek().is_none_or(|Reverse((first, _))| at < *first);
-        state.heap.push(Reverse((at, uid.to_owned())));
+        let first = state.queue.first().is_none_or(|(first, _)| at < *first);
+        state.queue.insert((at, uid.to_owned()));
         drop(state);
         if first {
             self.changed.notify_one();
@@ -80,16 +80,13 @@ impl<T: ClockReading> Timers<T> {
     pub(crate) fn due(&self, now: T) -> (Vec<String>, Option<T>) {
         let mut state = self.state.lock();
         let mut due = Vec::new();
-        while let Some(Reverse((at, uid))) = state.heap.peek() {
-            let current = state.deadlines.get(uid) == Some(at);
-            if current && *at > now {
+        while let Some((at, _)) = state.queue.first() {
+            if *at > now {
                 return (due, Some(*at));
             }
-            let Some(Reverse((_, uid))) = state.heap.pop() else { break };
-            if current {
-                state.deadlines.remove(&uid);
-                due.push(uid);
-            }
+            let Some((_, uid)) = state.queue.pop_first() else { break };
+            state.deadlines.remove(&uid);
+            due.push(uid);
         }
         (due, None)
     }
@@ -136,6 +133,17 @@ mod tests {
         assert_eq!(timers.due(at(15)), (vec!["b".to_owned()], Some(at(20))));
         assert_eq!(timers.due(at(20)), (vec!["a".to_owned()], None));
         assert_eq!(timers.due(at(99)), (vec![], None));
+    }
+
+    #[test]
+    fn nothing_is_kept_of_a_time_that_was_moved_or_cleared() {
+        let timers = Timers::default();
+        timers.set("stays", Some(at(10)));
+        timers.set("leaves", Some(at(20)));
+        timers.set("leaves", Some(at(30)));
+        timers.set("leaves", None);
+        assert_eq!(timers.due(at(0)), (vec![], Some(at(10))));
+        assert_eq!(timers.state.lock().queue.len(), 1);
     }
 
     #[tokio::test]
