@@ -18,6 +18,8 @@ from harness import UNAVAILABLE, Cluster, Failure, Word, isolate, live_bytes, ru
 SERVER_ADDRESS = "198.51.100.1"
 AGENT_ADDRESS = "198.51.100.2"
 REGISTRY = f"{SERVER_ADDRESS}:5000"
+# What a machine rightly reports for some minutes after more work than its memory is meant for.
+SHORT_OF_MEMORY = {"Thrashing", "CompilerPaging"}
 CLONE_NEWNET = 0x40000000
 T = TypeVar("T")
 
@@ -71,7 +73,8 @@ class Machine:
         parent, limit = (f"memory{own[1]}", "memory.limit_in_bytes") if own else ("", "memory.max")
         self.cgroup = Path("/sys/fs/cgroup", parent, f"sampan-day-{name}-{os.getpid()}")
         self.cgroup.mkdir()
-        (self.cgroup / limit).write_text(memory)
+        self.limit = self.cgroup / limit
+        self.limit.write_text(memory)
 
     def mount(self) -> None:
         run("mount", "-o", "loop,errors=remount-ro", self.image, self.disk)
@@ -186,9 +189,11 @@ class Lab(Cluster):
         def is_healthy() -> bool:
             for machine in self.machines:
                 self.admin(machine.name, "health", "--ignore-pods")
+                # This waits until the server reaches the node: an agent needs a moment to notice the server's restart.
+                machine.usage()
                 node = self.api().get(f"/api/v1/nodes/{machine.name}")
-                holding = [found["type"] for found in node["status"]["conditions"] if found["status"] == "True"]
-                if holding != ["Ready"] or node["spec"].get("taints"):
+                holding = {found["type"] for found in node["status"]["conditions"] if found["status"] == "True"}
+                if holding - SHORT_OF_MEMORY != {"Ready"} or node["spec"].get("taints"):
                     raise Failure(f"the {machine.name} has the conditions {holding} and the taints {node['spec'].get('taints')}")
             return True
 

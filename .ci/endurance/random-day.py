@@ -1,8 +1,8 @@
 """A random day: users' work and faults on a small server and a small agent, in an order that a seed decides.
 
 It fails if the kernel kills a process, an acknowledged write is lost, a neighbour pod does not answer while its machine runs,
-work fails without a fault, or memory, files and threads do not return to their level. The seed decides what happens, but not
-its exact timing. Run it as root, with kubectl and helm on the PATH.
+work fails without a fault, files and threads do not return to their level, or a heap keeps growing. The seed decides what
+happens, but not its exact timing. Run it as root, with kubectl and helm on the PATH.
 """
 
 import argparse
@@ -23,13 +23,16 @@ from day_faults import BURSTS, FAULTS, RESTARTS, STUCK_PORT
 from day_lab import SERVER_ADDRESS, Lab, Machine, Usage, eventually, http_status
 from day_work import CONFIG_MAPS, PODS, WORK, Step, pod_spec, tidy
 from harness import UNAVAILABLE, Failure, Object, passed, run
+from leaks import Heaps
 
 # What a machine at rest may hold beyond its level after the first round: the Deployments' pods vary in number.
-# The memory is the live bytes of the heap; the cgroups bound the rest. A day has too few pods to show a leak as small as the
-# soak test does. The server's events and histories go on filling for a quarter of an hour.
-TOLERANCES = {"server": Usage(live_mib=4, files=40, threads=4), "agent": Usage(live_mib=1, files=40, threads=4)}
+MORE_FILES, MORE_THREADS = 40, 4
 # The part of the steps that have a fault.
 FAULT_RATE = 0.4
+# The Jobs on each machine between two steps, while the heaps are judged.
+JOBS = 3
+# The machines' memory during that time, which the manual names for heavy use. With less, they refuse large requests after the Jobs.
+MEMORY_FOR_JOBS = {"server": "96M", "agent": "64M"}
 # A machine gets the memory of a burst back within these seconds. Until then it may refuse large requests.
 RECOVERY = 6
 
@@ -132,11 +135,11 @@ class Day:
     def __init__(self, lab: Lab, seed: int) -> None:
         self.lab, self.chance, self.witness, self.begun = lab, random.Random(seed), Witness(lab), time.monotonic()
         self.level: dict[str, Usage] = {}
+        self.heaps = Heaps(lab)
 
     def step(self, work: list[Step], fault: Step | None) -> None:
-        names = " + ".join(step.__name__ for step in [*work, *filter(None, [fault])])
-        usage = "; ".join(f"{machine.describe()}, {machine.usage().live_mib} MiB live" for machine in self.lab.machines)
-        print(f"{(time.monotonic() - self.begun) / 60:6.1f}  {names:44}  {usage}", flush=True)
+        names = " + ".join(step.__name__ for step in [*work, *filter(None, [fault])]) or "rest"
+        print(f"{(time.monotonic() - self.begun) / 60:6.1f}  {names}", flush=True)
         # Whatever accepts these connections never reads them; closing it resets them.
         with socket.create_server((SERVER_ADDRESS, STUCK_PORT), backlog=1000), ThreadPoolExecutor() as threads:
             working = [threads.submit(step, self.lab, random.Random(self.chance.random())) for step in work]
@@ -164,12 +167,47 @@ class Day:
 
     def is_at_level(self) -> bool:
         for machine in self.lab.machines:
-            now, level, tolerance = machine.usage(), self.level[machine.name], TOLERANCES[machine.name]
-            if any(value > vars(level)[name] + vars(tolerance)[name] for name, value in vars(now).items()):
+            now, level = machine.usage(), self.level[machine.name]
+            if now.files > level.files + MORE_FILES or now.threads > level.threads + MORE_THREADS:
                 raise Failure(f"the {machine.name} has {now}, and had {level}")
         return True
 
-    def run(self, minutes: float, pause: float) -> None:
+    def describe(self) -> None:
+        print(f"        {'; '.join(machine.describe() for machine in self.lab.machines)}", flush=True)
+
+    def churn(self) -> None:
+        """Measures the heaps with the same pods each time, and runs short ones."""
+        for machine in self.lab.machines:
+            run("kubectl", "delete", "deployment", f"web-{machine.name}", "--ignore-not-found", "--cascade=foreground")
+        print(f"        {self.heaps.measure()}", flush=True)
+        for _ in range(JOBS):
+            self.heaps.run_pods()
+
+    def play(self, minutes: float, kinds: list[Step], pause: float, after_step: Callable[[], None]) -> None:
+        """Runs random steps with these kinds of faults."""
+        end, faults = time.monotonic() + minutes * 60, list[Step]()
+        while time.monotonic() < end:
+            fault = None
+            if self.chance.random() < FAULT_RATE:
+                # Each kind of fault occurs once before any occurs again.
+                faults = faults or self.chance.sample(kinds, len(kinds))
+                fault = faults.pop()
+            if fault in RESTARTS:
+                eventually("the former level", self.is_at_level)
+            self.step(self.chance.sample(WORK, self.chance.randint(1, 2)), fault)
+            after_step()
+            time.sleep(self.chance.random() * pause)
+        eventually("the former level", self.is_at_level)
+
+    def restart_with_more_memory(self) -> None:
+        for machine in self.lab.machines:
+            machine.kill()
+            machine.limit.write_text(MEMORY_FOR_JOBS[machine.name])
+            machine.start()
+        # A step without work waits until all is well again.
+        self.step([], None)
+
+    def run(self, minutes: float, leak_minutes: float, pause: float) -> None:
         prepare(self.lab)
         self.witness.find_neighbours()
         self.witness.start()
@@ -180,19 +218,13 @@ class Day:
             self.step(self.chance.sample(WORK, 2), burst)
         time.sleep(20)
         self.level = {machine.name: machine.usage() for machine in self.lab.machines}
-        end, faults = time.monotonic() + minutes * 60, list[Step]()
-        while time.monotonic() < end:
-            fault = None
-            if self.chance.random() < FAULT_RATE:
-                # Each kind of fault occurs once before any occurs again. The second half has no restarts, which would hide a slow leak.
-                kinds = [kind for kind in FAULTS if kind not in RESTARTS or end - time.monotonic() > minutes * 30]
-                faults = [kind for kind in faults if kind in kinds] or self.chance.sample(kinds, len(kinds))
-                fault = faults.pop()
-            if fault in RESTARTS:
-                eventually("the former level", self.is_at_level)
-            self.step(self.chance.sample(WORK, self.chance.randint(1, 2)), fault)
-            time.sleep(self.chance.random() * pause)
-        eventually("the former level", self.is_at_level)
+        self.play(minutes / 2, FAULTS, pause, self.describe)
+        # From here on a restart would hide what has piled up.
+        faults = [fault for fault in FAULTS if fault not in RESTARTS]
+        self.play(minutes / 2, faults, pause, self.describe)
+        self.restart_with_more_memory()
+        self.play(leak_minutes, faults, pause, self.churn)
+        self.heaps.judge()
         self.check_machines()
         if not self.witness.writes:
             raise Failure("no write was acknowledged")
@@ -202,7 +234,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sampan", type=Path)
     parser.add_argument("--seed", type=int, required=True)
-    parser.add_argument("--minutes", type=float, default=180, help="the duration after the first round")
+    parser.add_argument("--minutes", type=float, default=120, help="the duration after the first round")
+    parser.add_argument("--leak-minutes", type=float, default=90, help="the time after that, in which the heaps are judged")
     parser.add_argument("--pause", type=float, default=0, help="the longest pause between two steps, in seconds")
     parser.add_argument("--server-memory", default="64M")
     parser.add_argument("--agent-memory", default="40M")
@@ -214,7 +247,7 @@ def main() -> None:
         threading.Thread(target=registry.serve_forever, daemon=True).start()
         day = Day(lab, options.seed)
         lab.start()
-        day.run(options.minutes, options.pause)
+        day.run(options.minutes, options.leak_minutes, options.pause)
         passed(f"{day.witness.writes} acknowledged writes were kept")
 
 

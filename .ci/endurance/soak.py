@@ -1,26 +1,21 @@
 """Checks that churn leaks nothing in the heaps of a server and an agent, and prints their curves. Run it as root.
 
 Twenty pods run throughout. Each round is a rollout, a Job on each machine, a namespace with an application, and a custom resource
-definition with objects; all have new names, and are deleted again. Only Rust's heap is counted; memory cgroups bound the rest.
+definition with objects; all have new names, and are deleted again.
 """
 
 import argparse
 import time
 from pathlib import Path
-from statistics import linear_regression
 
 from day_lab import Lab
-from harness import Client, Failure, Object, failed, passed, until
+from harness import Client, Failure, Object, until
+from leaks import Heaps
 
 DEPLOYMENTS = "/apis/apps/v1/namespaces/{}/deployments"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-JOBS = "/apis/batch/v1/namespaces/default/jobs"
 # The least seconds of a round. Some parts keep what is new for 15 minutes, so they must not see a rising pace.
 ROUND_SECONDS = 6
-# The pods of a Job.
-PODS = 60
-# The most bytes by which a live heap may grow for each pod of its machine's Jobs.
-MAX_GROWTH = 50
 
 
 def template(app: str, version: int) -> Object:
@@ -58,22 +53,6 @@ def rollout(api: Client, number: int) -> None:
     await_rollout(api, path)
 
 
-def jobs(api: Client, number: int) -> None:
-    names = {node: f"job-{node}-{number}" for node in ("server", "agent")}
-    for node, name in names.items():
-        pod: Object = {"restartPolicy": "Never", "containers": [{"name": "hello", "image": "sampan/hello"}]}
-        pod["nodeSelector"] = {"kubernetes.io/hostname": node}
-        spec = {"completions": PODS, "parallelism": 5, "template": {"spec": pod}}
-        api.call("POST", JOBS, {"metadata": {"name": name}, "spec": spec})
-    for name in names.values():
-        await_job(api, f"{JOBS}/{name}")
-        api.delete(f"{JOBS}/{name}")
-
-
-def await_job(api: Client, path: str) -> None:
-    until(path, lambda: api.get(path).get("status", {}).get("succeeded") == PODS)
-
-
 def namespace(api: Client, number: int) -> None:
     name = f"tenant-{number}"
     path = f"/api/v1/namespaces/{name}"
@@ -101,30 +80,17 @@ def definition(api: Client, number: int) -> None:
     api.delete(f"{DEFINITIONS}/{plural}.{group}")
 
 
-def growth_per_pod(live_mib: list[float]) -> float:
-    """By how many bytes a curve rises for each pod in its second half. The bounded parts fill during the first.
-
-    The store's buffers make it jump by a megabyte or two, so this is the slope of a line through all its points.
-    """
-    judged = live_mib[len(live_mib) // 2 :]
-    return linear_regression(range(len(judged)), judged).slope * 2**20 / PODS
-
-
-def churn(lab: Lab, rounds: int) -> dict[str, list[float]]:
-    """Returns each machine's live MiB after each round."""
-    api, begun = lab.api(), time.monotonic()
-    curves: dict[str, list[float]] = {machine.name: [] for machine in lab.machines}
+def churn(lab: Lab, rounds: int) -> None:
+    api, heaps, begun = lab.api(), Heaps(lab), time.monotonic()
     for number in range(1, rounds + 1):
         due = time.monotonic() + ROUND_SECONDS
-        for step in (rollout, jobs, namespace, definition):
-            step(api, number)
+        rollout(api, number)
+        heaps.run_pods()
+        namespace(api, number)
+        definition(api, number)
         time.sleep(max(0, due - time.monotonic()))
-        for machine in lab.machines:
-            machine.check_alive()
-            curves[machine.name].append(machine.usage().live_mib)
-        usage = "; ".join(f"{machine.describe()}, {curves[machine.name][-1]:5.2f} MiB live" for machine in lab.machines)
-        print(f"{(time.monotonic() - begun) / 60:5.1f}  round {number:3}  {usage}", flush=True)
-    return curves
+        print(f"{(time.monotonic() - begun) / 60:5.1f}  round {number:3}  {heaps.measure()}", flush=True)
+    heaps.judge()
 
 
 def main() -> None:
@@ -138,10 +104,7 @@ def main() -> None:
         api = lab.api()
         deploy(api, "default", "standing", 17)
         deploy(api, "default", "rolling", 3)
-        for name, curve in churn(lab, options.rounds).items():
-            growth = growth_per_pod(curve)
-            report = passed if growth <= MAX_GROWTH else failed
-            report(f"the {name}'s heap grows by {growth:.0f} bytes for each pod, of at most {MAX_GROWTH}")
+        churn(lab, options.rounds)
         if "soak.example" in lab.api().send("GET", "/metrics")[1]:
             raise Failure("the metrics name a removed custom resource")
 
