@@ -30,6 +30,7 @@ async fn a_saved_snapshot_restores_the_state_as_a_new_cluster() {
         for part in ["revision", "keys", "size", "sha256"] {
             assert!(text.contains(part), "{text}");
         }
+        assert!(!text.lines().any(|line| line.ends_with(' ')), "each label has a value: {text}");
     }
     let running = server.run(&["snapshot", "restore", &plain]);
     assert!(!running.status.success(), "the server must be stopped: {running:?}");

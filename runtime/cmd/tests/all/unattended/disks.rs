@@ -90,6 +90,8 @@ async fn restart_read_only(client: &kube::Client, machine: &mut Machine, disk: &
     until("the condition", machine, || condition(client, machine, "ReadonlyFilesystem")).await;
     assert!(health(machine).contains("is read-only"), "{}", health(machine));
     Api::<Pod>::default_namespaced(client.clone()).logs("web", &LogParams::default()).await.unwrap();
+    // The condition says it once; the journal does not repeat it for each record.
+    assert!(!machine.errors().contains("failed to erase a refused write"), "{}", machine.errors());
     after
 }
 
