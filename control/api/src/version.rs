@@ -10,5 +10,5 @@ macro_rules! minor {
 /// The minor version of Kubernetes.
 pub const MINOR: &str = minor!();
 
-/// The version of Kubernetes, with that of sampan as build metadata: `v1.37.0+sampan.0.7.0`.
+/// The version of Kubernetes, with that of sampan as build metadata: `v1.37.0+sampan.0.8.0`.
 pub const GIT_VERSION: &str = concat!("v1.", minor!(), ".0+sampan.", env!("CARGO_PKG_VERSION"));

@@ -15,7 +15,7 @@ pub struct Level(u16);
 /// The versions that brought a new level, the oldest first: level 1, level 2, …
 const VERSIONS: [&str; 3] = ["0.2", "0.3", "0.4"];
 /// The later versions, which have the newest level too.
-const LATER_VERSIONS: [&str; 3] = ["0.5", "0.6", "0.7"];
+const LATER_VERSIONS: [&str; 4] = ["0.5", "0.6", "0.7", "0.8"];
 
 impl Level {
     /// The oldest level that this build still speaks.
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(Level::of_number(0), Level::OLDEST);
         assert_eq!(Level::of_number(9).version(), None);
         let error = "0.1".parse::<Level>().unwrap_err().to_string();
-        assert_eq!(error, "invalid version \"0.1\": this build can emulate 0.2, 0.3, 0.4, 0.5, 0.6, 0.7");
+        assert_eq!(error, "invalid version \"0.1\": this build can emulate 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8");
         let own = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
         assert_eq!(own.parse(), Ok(Level::NEWEST));
     }

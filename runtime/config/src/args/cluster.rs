@@ -86,7 +86,7 @@ pub struct NodeArgs {
     /// [default: warn for dev, else info]
     #[arg(long, env = "SAMPAN_LOG", value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// Use no features that are newer than this version, so that a downgrade to it stays possible: 0.2 to 0.7
+    /// Use no features that are newer than this version, so that a downgrade to it stays possible: 0.2 to 0.8
     /// [default: the newest that all machines support]
     #[arg(long, value_name = "VERSION")]
     pub emulated_version: Option<Level>,
