@@ -37,7 +37,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::sockets::SocketAddrUse;
 
-use self::names::own_names;
+use self::names::{host_names, own_names};
 pub use self::resolve::{HostNetwork, ResolveError};
 
 /// How many connections may wait to be accepted.
@@ -127,6 +127,8 @@ enum Initiator {
 pub(crate) struct PodNet {
     pod: PodRef,
     hostname: String,
+    /// The names of the pod's addresses.
+    host_names: Vec<String>,
     addresses: Vec<IpAddr>,
     host_network: bool,
     host_aliases: Vec<(IpAddr, Vec<String>)>,
@@ -152,6 +154,7 @@ impl PodNet {
         Self {
             pod: config.pod.clone(),
             hostname: config.hostname.clone(),
+            host_names: host_names(config),
             addresses: config.addresses.clone(),
             host_network: config.host_network,
             host_aliases: config.host_aliases.clone(),
@@ -374,7 +377,7 @@ impl PodNet {
         if name.is_empty() || name.len() > 253 || name.contains(|c: char| c.is_whitespace() || c == '/') {
             return Err(ResolveError::Invalid);
         }
-        let own = own_names(name, &self.hostname, &self.addresses, &self.host_aliases);
+        let own = own_names(name, &self.host_names, &self.addresses, &self.host_aliases);
         if !own.is_empty() {
             return Ok(own);
         }

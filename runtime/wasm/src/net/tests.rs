@@ -7,7 +7,11 @@ pub(super) fn net(host_network: bool) -> PodNet {
 }
 
 fn net_in(network: Arc<dyn PodConnectivity>, host_network: bool) -> PodNet {
-    let config = SandboxConfig {
+    PodNet::new(&config(host_network), network)
+}
+
+pub(super) fn config(host_network: bool) -> SandboxConfig {
+    SandboxConfig {
         pod: PodRef { namespace: "default".into(), name: "web".into(), uid: "1".into() },
         attempt: 0,
         hostname: "web".into(),
@@ -17,8 +21,7 @@ fn net_in(network: Arc<dyn PodConnectivity>, host_network: bool) -> PodNet {
         host_aliases: vec![("192.0.2.1".parse().unwrap(), vec!["db".into()])],
         dns: DnsConfig::default(),
         linux: Default::default(),
-    };
-    PodNet::new(&config, network)
+    }
 }
 
 pub(super) fn address(text: &str) -> SocketAddr {
@@ -179,5 +182,23 @@ async fn literals_and_own_names_need_no_resolver() {
     }
     for name in ["", "a b", "http://x"] {
         assert!(matches!(net.resolve(name).await, Err(ResolveError::Invalid)), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_pod_with_a_subdomain_knows_its_full_and_its_short_name() {
+    let full_name = "web.members.default.svc.cluster.local";
+    for hostname in ["web", full_name] {
+        let mut config = config(false);
+        config.hostname = hostname.into();
+        config.linux.full_name = Some(full_name.into());
+        let net = PodNet::new(&config, Arc::new(Privileged::default()));
+        for name in ["web", full_name, "WEB.members.default.svc.cluster.local."] {
+            assert_eq!(net.resolve(name).await, Ok(config.addresses.clone()), "{hostname}: {name}");
+        }
+        assert_eq!(
+            net.resolve("db.members.default.svc.cluster.local").await,
+            Err(ResolveError::Unresolvable)
+        );
     }
 }
