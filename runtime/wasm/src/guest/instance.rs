@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use sampan_engine::engine::FUEL_YIELD_INTERVAL;
 use wasmtime::Store;
-use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi::{I32Exit, WasiCtxBuilder};
 
 use super::files::CoreFiles;
@@ -42,15 +41,6 @@ impl<'a> InstanceContext<'a> {
             .stdin(streams.stdin)
             .stdout(streams.stdout)
             .stderr(streams.stderr);
-        let grants = launch.grants.clone();
-        let listening = container.listening.clone();
-        let is_granted = move |address, use_| {
-            if matches!(use_, SocketAddrUse::TcpListen) {
-                listening.cancel();
-            }
-            grants.as_ref().is_none_or(|grants| grants.allows_socket(address, use_))
-        };
-        container.net.configure(&mut wasi, account.connection_gate(), is_granted);
         Self { container, host, launch, account, wasi }
     }
 

@@ -76,6 +76,8 @@ pub(crate) struct Guest {
     pub ports: sampan_resources::ports::Owner,
     /// The TCP ports on which it has listened.
     pub listening_ports: sockets::ListeningPorts,
+    /// The states of its sockets.
+    socket_states: sockets::SocketStates,
     /// Its accepted connections of WASI 0.3, by the numbers of their sockets.
     accepted: BTreeMap<u32, Exchange>,
     /// Whether it has returned from its last call as an HTTP handler.
@@ -113,6 +115,7 @@ impl Guest {
             account,
             ports: Default::default(),
             listening_ports: Default::default(),
+            socket_states: Default::default(),
             accepted: BTreeMap::new(),
             has_returned: false,
         }

@@ -25,6 +25,7 @@ use super::bodies::plain;
 use super::socket::Socket;
 use crate::container::host_ports::container_port;
 use crate::container::{Container, Termination};
+use crate::net::TcpBinding;
 
 /// How long a client may take to send the headers of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
@@ -38,6 +39,7 @@ pub(crate) struct Listeners {
     /// Each with the container's port that it serves.
     sockets: Vec<(TcpListener, u16)>,
     _owner: Owner,
+    _bindings: Vec<Arc<TcpBinding>>,
 }
 
 /// Registers an accepted socket with the current tokio runtime.
@@ -59,11 +61,14 @@ async fn when_woken(event: impl Future<Output = ()>) {
 pub(crate) fn listen(addresses: &[SocketAddr], container: &Container) -> io::Result<Listeners> {
     let owner = Owner::default();
     let net = &container.net;
-    let listen = |address: &SocketAddr| {
-        let socket = ports::bind(Transport::Tcp, *address, &owner, |address| net.listen(address))?;
-        Ok((socket, container_port(&container.config.ports, net, Transport::Tcp, *address)))
-    };
-    Ok(Listeners { sockets: addresses.iter().map(listen).collect::<io::Result<_>>()?, _owner: owner })
+    let mut sockets = Vec::new();
+    let mut bindings = Vec::new();
+    for &address in addresses {
+        let socket = ports::bind(Transport::Tcp, address, &owner, |address| net.listen(address))?;
+        bindings.extend(net.record_handler_socket(address, socket.local_addr()?)?);
+        sockets.push((socket, container_port(&container.config.ports, net, Transport::Tcp, address)));
+    }
+    Ok(Listeners { sockets, _owner: owner, _bindings: bindings })
 }
 
 impl Listeners {

@@ -7,15 +7,17 @@
 //! kernel chooses the source, because responses could not reach a pod's address. A service's address is replaced by
 //! that of one of its pods. [`view`] translates the addresses that a guest reads. Guests of host-network pods use the
 //! node's addresses. Where the machine lacks the pods' addresses, [`ports`] translates them once more, next to the
-//! socket.
+//! socket. [`loopback`] keeps the ports that a guest binds to the loopback address private to its pod.
 //!
 //! A pod that also has Linux containers does have a network namespace; see [`namespace`].
 
 pub(crate) mod exchanges;
+mod loopback;
 mod names;
 mod namespace;
 mod no_delay;
 mod resolve;
+mod socket;
 #[cfg(test)]
 mod tests;
 pub(crate) mod traffic;
@@ -24,7 +26,6 @@ mod view;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -34,11 +35,12 @@ use sampan_cri::{DnsConfig, PodRef, SandboxConfig};
 use sampan_resources::ports;
 pub use sampan_resources::ports::Transport;
 use tokio::net::{TcpListener, TcpSocket};
-use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::sockets::SocketAddrUse;
 
+pub(crate) use self::loopback::TcpBinding;
 use self::names::{host_names, own_names};
 pub use self::resolve::{HostNetwork, ResolveError};
+pub(crate) use self::socket::PodSocket;
 
 /// How many connections may wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -140,6 +142,8 @@ pub(crate) struct PodNet {
     /// See [`PodConnectivity::loopback_stand_in`]; set at its first use.
     stand_in: OnceLock<Option<IpAddr>>,
     loopback_ports: view::LoopbackPorts,
+    tcp_bindings: loopback::TcpBindings,
+    udp_senders: loopback::UdpSenders,
     /// The ports at which guests have listened. WASI's check of a client does not say at which one it has arrived.
     tcp_ports: view::ServedPorts,
     udp_ports: view::ServedPorts,
@@ -164,6 +168,8 @@ impl PodNet {
             udp_flows: udp_flows::UdpFlows::default(),
             stand_in: OnceLock::new(),
             loopback_ports: view::LoopbackPorts::default(),
+            tcp_bindings: loopback::TcpBindings::default(),
+            udp_senders: loopback::UdpSenders::default(),
             tcp_ports: view::ServedPorts::default(),
             udp_ports: view::ServedPorts::default(),
             sends_from_own_address: AtomicBool::new(false),
@@ -268,6 +274,11 @@ impl PodNet {
     pub(crate) fn socket_target(&self, named: SocketAddr, transport: Transport) -> SocketAddr {
         if named.ip().is_unspecified() || named.ip() != named.ip().to_canonical() || named.port() == 0 {
             return named;
+        }
+        if transport == Transport::Tcp
+            && let Some(hidden) = self.hidden_address(named)
+        {
+            return hidden;
         }
         self.record_destination(named);
         match transport {
@@ -382,34 +393,6 @@ impl PodNet {
             return Ok(own);
         }
         self.network.resolve(&self.pod, &self.dns, &full).await
-    }
-
-    /// Gives a guest its sockets. Incoming connections are reset unless `has_room` allows them.
-    pub(crate) fn configure(
-        self: &Arc<Self>,
-        builder: &mut WasiCtxBuilder,
-        has_room: impl Fn() -> bool + Send + Sync + 'static,
-        is_granted: impl Fn(SocketAddr, SocketAddrUse) -> bool + Send + Sync + 'static,
-    ) {
-        let net = self.clone();
-        builder.allow_tcp(true).allow_udp(true).allow_ip_name_lookup(true).socket_addr_check(
-            move |address, use_| {
-                let transport = match use_ {
-                    SocketAddrUse::UdpBind | SocketAddrUse::UdpSend | SocketAddrUse::UdpReceive => {
-                        Transport::Udp
-                    }
-                    _ => Transport::Tcp,
-                };
-                let address = net.cluster_address(address, transport);
-                let permitted = net.permits(address, use_)
-                    && is_granted(address, use_)
-                    && (!matches!(use_, SocketAddrUse::TcpAccept) || has_room());
-                if permitted && matches!(use_, SocketAddrUse::TcpListen) && !net.host_network {
-                    net.tcp_ports.add(net.network.public_address(address).port());
-                }
-                Box::pin(std::future::ready(permitted)) as Pin<Box<dyn Future<Output = bool> + Send + Sync>>
-            },
-        );
     }
 }
 

@@ -151,7 +151,10 @@ fn a_pod_without_an_ipv6_address_has_an_ipv6_loopback_address_of_its_own() {
         net.permits(stand_in, SocketAddrUse::TcpListen) && !net.permits(named, SocketAddrUse::TcpConnect)
     );
     assert_eq!(
-        (net.shown_local(address("[fd00::7]:1080"), None), net.shown_remote(stand_in, None)),
+        (
+            net.shown_local(address("[fd00::7]:1080"), None, Transport::Tcp),
+            net.shown_remote(stand_in, None, Transport::Tcp)
+        ),
         (named, named)
     );
     assert_eq!(net.bind_address(address("[::]:80")), None);

@@ -1,17 +1,18 @@
 //! The addresses that a guest sees of its sockets, and the checks around a bind.
 //!
-//! A pod's loopback address is another name for its own address. So the pod remembers by which of the two names each port
+//! A socket for a pod's loopback address has the pod's own address. So the pod remembers by which of the two names each port
 //! was last used, and a guest gets that name back.
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use sampan_resources::ports;
 use tokio::net::TcpStream;
 
+use super::loopback::localhost;
 use super::{PodNet, Transport, is_any, is_localhost};
 
 /// A loopback address that no node gives to a pod or a service.
@@ -78,7 +79,7 @@ impl PodNet {
 
     /// What a guest sees as the sender of a datagram.
     pub(crate) fn shown_sender(&self, sender: SocketAddr) -> SocketAddr {
-        self.shown_remote(self.cluster_address(sender, Transport::Udp), None)
+        self.shown_remote(self.cluster_address(sender, Transport::Udp), None, Transport::Udp)
     }
 
     /// A guest's bind has succeeded: `named` is what it has asked for, `target` what the socket was to get, and `bound`
@@ -133,31 +134,44 @@ impl PodNet {
     }
 
     /// What a guest sees as the address of a socket that is bound to `bound`, and perhaps connected.
-    pub(crate) fn shown_local(&self, bound: SocketAddr, remote: Option<SocketAddr>) -> SocketAddr {
-        if self.host_network { bound } else { self.shown(self.network.public_address(bound), remote) }
+    pub(crate) fn shown_local(
+        &self,
+        bound: SocketAddr,
+        remote: Option<SocketAddr>,
+        by: Transport,
+    ) -> SocketAddr {
+        if self.host_network { bound } else { self.shown(self.network.public_address(bound), remote, by) }
     }
 
     /// What a guest sees as the address of a peer. `bound` is the address of a socket that is connected to it.
-    pub(crate) fn shown_remote(&self, remote: SocketAddr, bound: Option<SocketAddr>) -> SocketAddr {
+    pub(crate) fn shown_remote(
+        &self,
+        remote: SocketAddr,
+        bound: Option<SocketAddr>,
+        by: Transport,
+    ) -> SocketAddr {
         if self.host_network || !self.is_own(remote.ip()) {
             return remote;
         }
         // A socket on the wildcard address has the machine's address as its source, even towards its own pod.
         let own = bound.filter(|bound| self.is_own(bound.ip()));
-        self.shown(remote, own.map(|bound| self.network.public_address(bound)))
+        self.shown(remote, own.map(|bound| self.network.public_address(bound)), by)
     }
 
     /// One end of a socket. Of a connection, both ends have the loopback address or neither has.
-    fn shown(&self, end: SocketAddr, other: Option<SocketAddr>) -> SocketAddr {
+    fn shown(&self, end: SocketAddr, other: Option<SocketAddr>, by: Transport) -> SocketAddr {
         let ends = || [end].into_iter().chain(other);
-        let is_named = || ends().any(|end| self.loopback_ports.contains(end.port()));
+        let named_port = |end| match by {
+            Transport::Tcp => self.tcp_bindings.named_port(end),
+            Transport::Udp => None,
+        };
+        let is_named =
+            || ends().any(|end| self.loopback_ports.contains(end.port()) || named_port(end).is_some());
         let is_stand_in = !self.addresses.contains(&end.ip());
         if !ends().all(|end| self.is_own(end.ip())) || !(is_stand_in || is_named()) {
             return end;
         }
-        let localhost: IpAddr =
-            if end.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
-        SocketAddr::new(localhost, end.port())
+        SocketAddr::new(localhost(end.ip()), named_port(end).unwrap_or(end.port()))
     }
 
     /// A message for users if a bind to the pod's address fails because of a program of the machine.
@@ -194,17 +208,26 @@ mod tests {
         let client = address("127.42.0.7:40000");
         let other = address("127.42.0.9:5");
         net.record_bind(Ipv4Addr::UNSPECIFIED.into(), server, Transport::Tcp);
-        assert_eq!((net.shown_local(server, None), net.shown_remote(client, Some(server))), (server, client));
-        net.record_destination(address("127.0.0.1:80"));
-        assert_eq!(net.shown_local(client, Some(server)), address("127.0.0.1:40000"));
-        assert_eq!(net.shown_remote(client, Some(server)), address("127.0.0.1:40000"));
-        assert_eq!(net.shown_remote(server, None), address("127.0.0.1:80"));
         assert_eq!(
-            (net.shown_local(server, Some(other)), net.shown_remote(other, Some(server))),
+            (
+                net.shown_local(server, None, Transport::Tcp),
+                net.shown_remote(client, Some(server), Transport::Tcp)
+            ),
+            (server, client)
+        );
+        net.record_destination(address("127.0.0.1:80"));
+        assert_eq!(net.shown_local(client, Some(server), Transport::Tcp), address("127.0.0.1:40000"));
+        assert_eq!(net.shown_remote(client, Some(server), Transport::Tcp), address("127.0.0.1:40000"));
+        assert_eq!(net.shown_remote(server, None, Transport::Tcp), address("127.0.0.1:80"));
+        assert_eq!(
+            (
+                net.shown_local(server, Some(other), Transport::Tcp),
+                net.shown_remote(other, Some(server), Transport::Tcp)
+            ),
             (server, other)
         );
         net.record_destination(server);
-        assert_eq!(net.shown_remote(server, Some(client)), server);
+        assert_eq!(net.shown_remote(server, Some(client), Transport::Tcp), server);
     }
 
     #[test]

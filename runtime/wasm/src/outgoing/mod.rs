@@ -177,17 +177,11 @@ pub(crate) async fn dial(net: &PodNet, host: &str, port: u16) -> Result<TcpStrea
     for address in addresses {
         let wanted = SocketAddr::new(address, port);
         let remote = net.connection_target(wanted);
-        let itself = net.connect_address(wanted);
         if !net.permits(remote, SocketAddrUse::TcpConnect) {
             failed = Error::DestinationIpProhibited;
             continue;
         }
-        let connected = match connect_from(net, remote).await {
-            // The chosen pod of the service may have just ended; the proxy at the service's own address tries the others.
-            Err(_) if remote != itself => connect_from(net, itself).await,
-            other => other,
-        };
-        match connected {
+        match connect_to(net, wanted, remote).await {
             Ok(stream) => return Ok(stream),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 failed = Error::ConnectionRefused
@@ -196,6 +190,19 @@ pub(crate) async fn dial(net: &PodNet, host: &str, port: u16) -> Result<TcpStrea
         }
     }
     Err(failed)
+}
+
+/// Connects to `wanted`, whose target is `remote`.
+async fn connect_to(net: &PodNet, wanted: SocketAddr, remote: SocketAddr) -> io::Result<TcpStream> {
+    if let Some(stream) = net.connect_loopback(wanted).await? {
+        return Ok(stream);
+    }
+    let itself = net.connect_address(wanted);
+    match connect_from(net, remote).await {
+        // The chosen pod of the service may have just ended; the proxy at the service's own address tries the others.
+        Err(_) if remote != itself => connect_from(net, itself).await,
+        other => other,
+    }
 }
 
 async fn connect_from(net: &PodNet, remote: SocketAddr) -> io::Result<TcpStream> {

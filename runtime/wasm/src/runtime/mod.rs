@@ -13,7 +13,7 @@ mod start;
 mod triggers;
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -589,6 +589,16 @@ impl ContainerRuntime for WasmRuntime {
 
     fn left_messages(&self) -> Vec<std::path::PathBuf> {
         self.inner.sessions.left_directories()
+    }
+
+    async fn connect(&self, id: &SandboxId, port: u16) -> std::io::Result<Option<tokio::net::TcpStream>> {
+        let net = self.inner.tables.lock().sandboxes.get(id).map(|sandbox| sandbox.net.clone());
+        let Some(net) = net else { return Ok(None) };
+        let stream = match net.connect_loopback((Ipv4Addr::LOCALHOST, port).into()).await {
+            Ok(Some(stream)) => Some(stream),
+            Ok(None) | Err(_) => net.connect_loopback((Ipv6Addr::LOCALHOST, port).into()).await?,
+        };
+        Ok(stream.inspect(sampan_http::buffers::socket::limit_backend))
     }
 
     fn hold_writes(&self, directory: &Path) -> std::io::Result<Box<dyn Send>> {

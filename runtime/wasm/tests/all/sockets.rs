@@ -1,14 +1,16 @@
 //! Guests' sockets have the pod's address.
 
+use std::io::ErrorKind;
 use std::net::TcpListener;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use sampan_cri::{ContainerConfig, ContainerPort, ContainerResources, ContainerRuntime as _};
 use sampan_images::Flavor;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
-use super::node::{Node, TEST_TIMEOUT, container};
+use super::node::{Node, Pod, TEST_TIMEOUT, container};
 use super::text;
 
 /// The codes of `wasi:sockets` 0.2 and 0.3 that the guests add to 100.
@@ -93,6 +95,130 @@ async fn pods_reach_each_other_by_tcp_and_udp() {
     }
 }
 
+/// Sends a text with the test guest, and returns the response; `None` if the guest fails.
+async fn send(pod: &Pod<'_>, command: &str, address: &str) -> Option<String> {
+    static RUNS: AtomicUsize = AtomicUsize::new(0);
+    let name = format!("client-{}", RUNS.fetch_add(1, Relaxed));
+    let (id, exit) = pod.run(told(&pod.node.testguest(), &name, &[command, address, "hello"])).await;
+    let response = stdout(pod.node.log(&id).await).concat();
+    (exit.code == 0).then_some(response)
+}
+
+async fn assert_echoes(stream: &mut TcpStream) {
+    stream.write_u8(7).await.unwrap();
+    assert_eq!(stream.read_u8().await.unwrap(), 7);
+}
+
+#[tokio::test]
+async fn a_tcp_port_on_the_loopback_address_serves_only_its_pod_and_port_forwarding() {
+    let node = Node::new();
+    let pod = node.pod("127.42.6.121").await;
+    let other = node.pod("127.42.6.122").await;
+    let mut config = told(&node.testguest(), "echo", &["tcp-echo", "127.0.0.1:18121", "2"]);
+    config.ports = vec![ContainerPort {
+        name: None,
+        container_port: 18_121,
+        host_port: Some(18_221),
+        host_ip: None,
+        protocol: "TCP".into(),
+    }];
+    let server = pod.start(config).await;
+    node.logged(&server, "listening on 127.0.0.1:18121").await;
+
+    let refused = TcpStream::connect("127.42.6.121:18121").await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+    assert_eq!(send(&other, "tcp-send", "127.42.6.121:18121").await, None);
+    assert_eq!(send(&other, "tcp-send", "127.0.0.1:18121").await, None);
+    assert_eq!(send(&pod, "tcp-send", "127.42.6.121:18121").await, None);
+    assert!(node.runtime.connect(&other.sandbox, 18_121).await.unwrap().is_none());
+    let by_host_port = async { TcpStream::connect("127.0.0.1:18221").await?.read_u8().await };
+    assert!(tokio::time::timeout(TEST_TIMEOUT, by_host_port).await.unwrap().is_err());
+
+    assert_eq!(send(&pod, "tcp-send", "127.0.0.1:18121").await.as_deref(), Some("hello"));
+    let mut forwarded = node.runtime.connect(&pod.sandbox, 18_121).await.unwrap().unwrap();
+    assert_echoes(&mut forwarded).await;
+    drop(forwarded);
+    assert_eq!(node.ended(&server).await.code, 0);
+    assert_eq!(stdout(node.log(&server).await)[1..], ["connection from 127.0.0.1"; 2]);
+}
+
+#[tokio::test]
+async fn the_hidden_port_resets_other_clients_even_from_the_pods_address() {
+    let node = Node::new();
+    let pod = node.pod("127.42.6.123").await;
+    let server = pod.start(told(&node.testguest(), "echo", &["tcp-echo", "127.0.0.1:18123", "2"])).await;
+    node.logged(&server, "listening on 127.0.0.1:18123").await;
+    let forwarded = node.runtime.connect(&pod.sandbox, 18_123).await.unwrap().unwrap();
+    let hidden = forwarded.peer_addr().unwrap();
+    drop(forwarded);
+
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.42.6.123:0".parse().unwrap()).unwrap();
+    let read = async { socket.connect(hidden).await?.read_u8().await };
+    let error = tokio::time::timeout(TEST_TIMEOUT, read).await.unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+}
+
+#[tokio::test]
+async fn a_loopback_port_of_wasi_0_3_is_private_too() {
+    let node = Node::new();
+    let pod = node.pod("127.42.6.124").await;
+    pod.start(container(&node.image(Flavor::CommandP3, &text::echoes_tcp_p3([127, 0, 0, 1], 18124)))).await;
+    let forwarding = async {
+        loop {
+            match node.runtime.connect(&pod.sandbox, 18_124).await {
+                Ok(Some(stream)) => return stream,
+                _ => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    let mut forwarded = tokio::time::timeout(TEST_TIMEOUT, forwarding).await.unwrap();
+    assert_echoes(&mut forwarded).await;
+    assert!(TcpStream::connect("127.42.6.124:18124").await.is_err());
+}
+
+#[tokio::test]
+async fn a_loopback_port_conflicts_with_the_wildcard_but_not_with_the_pods_address() {
+    let node = Node::new();
+    let image = node.testguest();
+    let pod = node.pod("127.42.6.125").await;
+    for (port, first, second, is_free) in [
+        (18_125, "127.0.0.1", "127.0.0.1", false),
+        (18_126, "127.0.0.1", "0.0.0.0", false),
+        (18_127, "0.0.0.0", "127.0.0.1", false),
+        (18_128, "127.0.0.1", "127.42.6.125", true),
+        (18_129, "127.42.6.125", "127.0.0.1", true),
+    ] {
+        let listener = |role: &str, ip: &str, connections: &str| {
+            told(&image, &format!("{role}-{port}"), &["tcp-echo", &format!("{ip}:{port}"), connections])
+        };
+        let holder = pod.start(listener("first", first, "1")).await;
+        node.logs(&holder, |line| line.starts_with("listening on")).await;
+        let (_, exit) = pod.run(listener("second", second, "0")).await;
+        assert_eq!(exit.code == 0, is_free, "{first}, then {second}");
+        node.runtime.stop_container(&holder, Duration::ZERO).await.unwrap();
+        assert_eq!(
+            pod.run(listener("third", second, "0")).await.1.code,
+            0,
+            "{second} after {first} has ended"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_udp_port_on_the_loopback_address_receives_only_from_its_pod() {
+    let node = Node::new();
+    let pod = node.pod("127.42.6.126").await;
+    let server = pod.start(told(&node.testguest(), "echo", &["udp-echo", "127.0.0.1:18130", "1"])).await;
+    node.logged(&server, "listening on 127.0.0.1:18130").await;
+    // The server ends after one datagram, so the pod gets a response only if these are dropped.
+    for source in ["127.0.0.1:0", "127.42.6.126:0", "127.42.6.127:0"] {
+        let stranger = UdpSocket::bind(source).await.unwrap();
+        stranger.send_to(b"stranger", "127.42.6.126:18130").await.unwrap();
+    }
+    assert_eq!(send(&pod, "udp-send", "127.0.0.1:18130").await.as_deref(), Some("hello"));
+}
+
 #[tokio::test]
 async fn a_pod_knows_itself_by_name() {
     let node = Node::new();
@@ -134,7 +260,7 @@ pub(crate) async fn connect(address: &str) -> TcpStream {
 async fn a_server_that_is_asked_to_stop_ends_when_its_connections_are_idle_or_closed() {
     let node = Node::new();
     let p2 = told(&node.testguest(), "echo", &["tcp-echo", "0.0.0.0:18095"]);
-    let p3 = container(&node.image(Flavor::CommandP3, &text::echoes_tcp_p3(18095)));
+    let p3 = container(&node.image(Flavor::CommandP3, &text::echoes_tcp_p3([0; 4], 18095)));
     for (ip, config) in [("127.42.6.111", p2), ("127.42.6.112", p3)] {
         let id = node.pod(ip).await.start(config).await;
         assert!(node.runtime.stops_promptly(&id).await);

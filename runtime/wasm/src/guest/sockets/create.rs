@@ -1,16 +1,55 @@
 //! The creation of sockets: in the pod's network namespace if it has one, and within the container's descriptors.
 
+use std::sync::Arc;
+
 use wasmtime::StoreContextMut;
-use wasmtime::component::Linker;
+use wasmtime::component::{Linker, Resource};
 use wasmtime_wasi::p2::bindings::sockets::{network, tcp_create_socket, udp_create_socket};
 use wasmtime_wasi::p3::bindings::sockets::types::{self, HostTcpSocket, HostUdpSocket};
-use wasmtime_wasi::sockets::WasiSocketsView as _;
+use wasmtime_wasi::sockets::{SocketAddrUse, WasiSocketsCtx, WasiSocketsCtxView};
 
 use super::{p2, p3};
 use crate::account::{Shortage, reserve_descriptor};
 use crate::guest::{Guest, P2_VERSION, P3_VERSION};
+use crate::net::PodSocket;
 
 type Store<'a> = StoreContextMut<'a, Guest>;
+
+/// A socket that is being created, with its own check of addresses.
+struct NewSocket {
+    state: Arc<PodSocket>,
+    context: WasiSocketsCtx,
+}
+
+impl NewSocket {
+    fn new(guest: &Guest) -> Self {
+        let grants = guest.launch.grants.clone();
+        let listening = guest.container().listening.clone();
+        let is_granted = move |address, use_| {
+            if matches!(use_, SocketAddrUse::TcpListen) {
+                listening.cancel();
+            }
+            grants.as_ref().is_none_or(|grants| grants.allows_socket(address, use_))
+        };
+        let state = PodSocket::new(guest.net().clone());
+        let context = state.clone().context(guest.account.connection_gate(), is_granted);
+        Self { state, context }
+    }
+
+    /// What the standard functions take.
+    fn view<'a>(&'a mut self, guest: &'a mut Guest) -> WasiSocketsCtxView<'a> {
+        WasiSocketsCtxView { ctx: &mut self.context, table: guest.table() }
+    }
+
+    /// Records the state for the socket, if that was created.
+    fn finish<S: 'static, E>(
+        self,
+        guest: &mut Guest,
+        created: Result<Resource<S>, E>,
+    ) -> Result<Resource<S>, E> {
+        created.inspect(|socket| guest.socket_states.insert(socket, &self.state))
+    }
+}
 
 /// Replaces the functions of WASI 0.2 and 0.3 that create sockets: each counts as a descriptor of the container.
 pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
@@ -20,8 +59,10 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
             return Ok((Err(network::ErrorCode::NewSocketLimit),));
         }
         let net = store.data_mut().net().clone();
-        let mut sockets = store.data_mut().sockets();
-        p2::lower(net.inside(|| tcp_create_socket::Host::create_tcp_socket(&mut sockets, family))?)
+        let mut socket = NewSocket::new(store.data());
+        let mut sockets = socket.view(store.data_mut());
+        let created = net.inside(|| tcp_create_socket::Host::create_tcp_socket(&mut sockets, family))?;
+        p2::lower(socket.finish(store.data_mut(), created))
     })?;
     let mut udp = linker.instance(&format!("wasi:sockets/udp-create-socket@{P2_VERSION}"))?;
     udp.func_wrap_async(
@@ -32,11 +73,12 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
                     return Ok((Err(network::ErrorCode::NewSocketLimit),));
                 }
                 let net = store.data_mut().net().clone();
-                let mut sockets = store.data_mut().sockets();
-                p2::lower(
-                    net.inside_async(udp_create_socket::Host::create_udp_socket(&mut sockets, family))
-                        .await?,
-                )
+                let mut socket = NewSocket::new(store.data());
+                let mut sockets = socket.view(store.data_mut());
+                let created = net
+                    .inside_async(udp_create_socket::Host::create_udp_socket(&mut sockets, family))
+                    .await?;
+                p2::lower(socket.finish(store.data_mut(), created))
             })
         },
     )?;
@@ -48,8 +90,10 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
                 return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
             }
             let net = store.data_mut().net().clone();
-            let mut sockets = store.data_mut().sockets();
-            p3::lower(net.inside(|| HostTcpSocket::create(&mut sockets, family))?)
+            let mut socket = NewSocket::new(store.data());
+            let mut sockets = socket.view(store.data_mut());
+            let created = net.inside(|| HostTcpSocket::create(&mut sockets, family))?;
+            p3::lower(socket.finish(store.data_mut(), created))
         },
     )?;
     both.func_wrap_async(
@@ -60,8 +104,10 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
                     return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
                 }
                 let net = store.data_mut().net().clone();
-                let mut sockets = store.data_mut().sockets();
-                p3::lower(net.inside_async(HostUdpSocket::create(&mut sockets, family)).await?)
+                let mut socket = NewSocket::new(store.data());
+                let mut sockets = socket.view(store.data_mut());
+                let created = net.inside_async(HostUdpSocket::create(&mut sockets, family)).await?;
+                p3::lower(socket.finish(store.data_mut(), created))
             })
         },
     )

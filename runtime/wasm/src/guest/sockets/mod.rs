@@ -5,16 +5,18 @@ mod create;
 mod p2;
 mod p3;
 mod reset;
+mod states;
 mod traffic;
 
 use std::net::SocketAddr;
 
-use wasmtime::component::Linker;
+use wasmtime::component::{Linker, Resource};
 
 use super::Guest;
 use crate::net::Transport;
 
 pub(crate) use reset::ListeningPorts;
+pub(crate) use states::SocketStates;
 
 /// Replaces the standard functions for sockets and names by the pod's.
 ///
@@ -35,8 +37,9 @@ pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
 
 /// Ends a guest's bind: `named` is what the guest has asked for, `target` what the socket was to get, and `bound` what
 /// it has, if the bind has succeeded.
-fn after_bind(
+fn after_bind<S: 'static>(
     guest: &Guest,
+    socket: &Resource<S>,
     named: SocketAddr,
     target: SocketAddr,
     bound: Option<SocketAddr>,
@@ -44,6 +47,9 @@ fn after_bind(
 ) {
     if let Some(bound) = bound {
         guest.net().after_bind(named, target, bound, transport, &guest.ports);
+        if let Some(state) = guest.socket_states.get(socket) {
+            state.record_bind(named, bound, transport);
+        }
     } else if let Some(message) = guest.net().explain_conflict(target, transport) {
         guest.container().account.warn_about_sockets("PortUnavailable", &message);
     }

@@ -55,9 +55,9 @@ fn addresses<S: 'static>(
             let peer = remote(guest, borrow(&this)).ok().filter(|peer| !reset::is_substitute((*peer).into()));
             let bound = local(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
-            lower(
-                bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))),
-            )
+            lower(bound.map(|bound| {
+                IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end), transport))
+            }))
         },
     )?;
     instance.func_wrap(
@@ -67,7 +67,9 @@ fn addresses<S: 'static>(
             let bound = local(guest, borrow(&this)).ok();
             let peer = remote(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
-            lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end)))))
+            lower(peer.map(|peer| {
+                IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end), transport))
+            }))
         },
     )
 }
@@ -99,13 +101,16 @@ async fn bind_tcp(
     network: Resource<Network>,
     named: SocketAddr,
 ) -> Result<(), SocketError> {
-    let target = bind_target(guest, guest.net().bind_address(named))?;
+    let target = bind_target(guest, guest.net().stream_bind_address(named)?)?;
     let address = ports::bind_address(Transport::Tcp, target, &guest.ports)?;
     let result =
         HostTcpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, address.into()).await;
-    let bound =
-        if result.is_ok() { Some(HostTcpSocket::local_address(&mut guest.sockets(), this)?) } else { None };
-    after_bind(guest, named, target, bound.map(SocketAddr::from), Transport::Tcp);
+    let bound = if result.is_ok() {
+        Some(HostTcpSocket::local_address(&mut guest.sockets(), borrow(&this))?)
+    } else {
+        None
+    };
+    after_bind(guest, &this, named, target, bound.map(SocketAddr::from), Transport::Tcp);
     result
 }
 
@@ -119,9 +124,12 @@ async fn bind_udp(
     let address = ports::bind_address(Transport::Udp, target, &guest.ports)?;
     let result =
         HostUdpSocket::start_bind(&mut guest.sockets(), borrow(&this), network, address.into()).await;
-    let bound =
-        if result.is_ok() { Some(HostUdpSocket::local_address(&mut guest.sockets(), this)?) } else { None };
-    after_bind(guest, named, target, bound.map(SocketAddr::from), Transport::Udp);
+    let bound = if result.is_ok() {
+        Some(HostUdpSocket::local_address(&mut guest.sockets(), borrow(&this))?)
+    } else {
+        None
+    };
+    after_bind(guest, &this, named, target, bound.map(SocketAddr::from), Transport::Udp);
     result
 }
 
@@ -150,7 +158,44 @@ async fn connect(
             ports::record(Transport::Tcp, source, bound.into(), None);
         }
     }
-    sockets.start_connect(this, network, ports::destination(Transport::Tcp, remote)?.into())
+    let bound = HostTcpSocket::local_address(&mut sockets, borrow(&this)).ok();
+    let expected = bound.and_then(|bound| guest.net().expect_client(named, bound.into()));
+    let destination = ports::destination(Transport::Tcp, remote)?;
+    guest.sockets().start_connect(borrow(&this), network, destination.into())?;
+    if let Some(expected) = expected
+        && let Some(state) = guest.socket_states.get(&this)
+    {
+        state.start_tcp_connect(expected);
+    }
+    Ok(())
+}
+
+/// Ends the registration of a connection to a loopback port, unless the connection is still being opened.
+pub(super) fn after_connect(guest: &Guest, this: &Resource<TcpSocket>, error: Option<&SocketError>) {
+    if error.is_some_and(|error| matches!(error.downcast_ref(), Some(ErrorCode::WouldBlock))) {
+        return;
+    }
+    let expected = guest.socket_states.get(this).and_then(|state| state.finish_tcp_connect());
+    if let Some(expected) = expected
+        && error.is_none()
+    {
+        expected.confirm();
+    }
+}
+
+/// Connects or disconnects a UDP socket, and returns its streams.
+async fn datagram_streams(
+    guest: &mut Guest,
+    this: Resource<UdpSocket>,
+    named: Option<IpSocketAddress>,
+) -> Result<(Resource<IncomingDatagramStream>, Resource<OutgoingDatagramStream>), SocketError> {
+    let remote = named.map(|named| datagram_target(guest, named)).transpose()?;
+    let state = guest.socket_states.get(&this).ok_or(ErrorCode::InvalidState)?;
+    state.start_udp_connect();
+    let streams = guest.sockets().stream(borrow(&this), remote).await;
+    let bound = HostUdpSocket::local_address(&mut guest.sockets(), this).ok();
+    state.set_udp_address(bound.map(SocketAddr::from));
+    streams
 }
 
 fn datagram_target(guest: &Guest, named: IpSocketAddress) -> Result<IpSocketAddress, SocketError> {
@@ -188,7 +233,6 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
 }
 
 fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
-    type Streams = (Resource<IncomingDatagramStream>, Resource<OutgoingDatagramStream>);
     let mut udp = linker.instance(&format!("wasi:sockets/udp@{P2_VERSION}"))?;
     addresses::<UdpSocket>(
         &mut udp,
@@ -207,15 +251,7 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         "[method]udp-socket.stream",
         |mut store: StoreContextMut<'_, Guest>,
          (this, address): (Resource<UdpSocket>, Option<IpSocketAddress>)| {
-            Box::new(async move {
-                let guest = store.data_mut();
-                let streams: Result<Streams, SocketError> =
-                    match address.map(|named| datagram_target(guest, named)).transpose() {
-                        Ok(remote) => guest.sockets().stream(this, remote).await,
-                        Err(error) => Err(error),
-                    };
-                lower(streams)
-            })
+            Box::new(async move { lower(datagram_streams(store.data_mut(), this, address).await) })
         },
     )?;
     udp.func_wrap(

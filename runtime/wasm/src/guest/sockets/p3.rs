@@ -50,9 +50,9 @@ fn addresses<S: 'static>(
             let peer = remote(guest, borrow(&this)).ok().filter(|peer| !reset::is_substitute((*peer).into()));
             let bound = local(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
-            lower(
-                bound.map(|bound| IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end)))),
-            )
+            lower(bound.map(|bound| {
+                IpSocketAddress::from(guest.net().shown_local(end(bound), peer.map(end), transport))
+            }))
         },
     )?;
     instance.func_wrap(
@@ -62,7 +62,9 @@ fn addresses<S: 'static>(
             let bound = local(guest, borrow(&this)).ok();
             let peer = remote(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
-            lower(peer.map(|peer| IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end)))))
+            lower(peer.map(|peer| {
+                IpSocketAddress::from(guest.net().shown_remote(end(peer), bound.map(end), transport))
+            }))
         },
     )
 }
@@ -93,15 +95,15 @@ async fn bind_tcp(
     this: Resource<TcpSocket>,
     named: SocketAddr,
 ) -> Result<(), SocketError> {
-    let target = bind_target(guest, guest.net().bind_address(named))?;
+    let target = bind_target(guest, guest.net().stream_bind_address(named).map_err(ErrorCode::from)?)?;
     let address = ports::bind_address(Transport::Tcp, target, &guest.ports).map_err(ErrorCode::from)?;
     let result = HostTcpSocket::bind(&mut guest.sockets(), borrow(&this), address.into()).await;
     let bound = if result.is_ok() {
-        Some(HostTcpSocket::get_local_address(&mut guest.sockets(), this)?)
+        Some(HostTcpSocket::get_local_address(&mut guest.sockets(), borrow(&this))?)
     } else {
         None
     };
-    after_bind(guest, named, target, bound.map(SocketAddr::from), Transport::Tcp);
+    after_bind(guest, &this, named, target, bound.map(SocketAddr::from), Transport::Tcp);
     result
 }
 
@@ -114,11 +116,11 @@ async fn bind_udp(
     let address = ports::bind_address(Transport::Udp, target, &guest.ports).map_err(ErrorCode::from)?;
     let result = HostUdpSocket::bind(&mut guest.sockets(), borrow(&this), address.into()).await;
     let bound = if result.is_ok() {
-        Some(HostUdpSocket::get_local_address(&mut guest.sockets(), this)?)
+        Some(HostUdpSocket::get_local_address(&mut guest.sockets(), borrow(&this))?)
     } else {
         None
     };
-    after_bind(guest, named, target, bound.map(SocketAddr::from), Transport::Udp);
+    after_bind(guest, &this, named, target, bound.map(SocketAddr::from), Transport::Udp);
     result
 }
 
@@ -159,6 +161,31 @@ async fn listen(
     Ok(connections)
 }
 
+async fn connect(
+    accessor: &Accessor<Guest>,
+    this: Resource<TcpSocket>,
+    named: SocketAddr,
+) -> Result<(), SocketError> {
+    let (remote, expected) = accessor.with(|mut access| {
+        let guest = access.get();
+        let remote = guest.net().socket_target(named, Transport::Tcp);
+        if let Some(source) = guest.net().source_address(remote)
+            && let Some(bound) = bind_source(guest, &this, source)
+        {
+            ports::record(Transport::Tcp, source, bound, None);
+        }
+        let bound = HostTcpSocket::get_local_address(&mut guest.sockets(), borrow(&this)).ok();
+        (remote, bound.and_then(|bound| guest.net().expect_client(named, bound.into())))
+    });
+    let destination = ports::destination(Transport::Tcp, remote).map_err(ErrorCode::from)?;
+    let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
+    WasiSockets::connect(&accessor, this, destination.into()).await?;
+    if let Some(expected) = expected {
+        expected.confirm();
+    }
+    Ok(())
+}
+
 fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     type Arguments = (Resource<TcpSocket>, IpSocketAddress);
     let mut sockets = linker.instance(&format!("wasi:sockets/types@{P3_VERSION}"))?;
@@ -183,20 +210,7 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     sockets.func_wrap_concurrent(
         "[method]tcp-socket.connect",
         |accessor: &Accessor<Guest>, (this, address): Arguments| {
-            Box::pin(async move {
-                let remote = accessor.with(|mut access| {
-                    let guest = access.get();
-                    let remote = guest.net().socket_target(address.into(), Transport::Tcp);
-                    if let Some(source) = guest.net().source_address(remote)
-                        && let Some(bound) = bind_source(guest, &this, source)
-                    {
-                        ports::record(Transport::Tcp, source, bound, None);
-                    }
-                    ports::destination(Transport::Tcp, remote).map_err(ErrorCode::from)
-                });
-                let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
-                lower(async { WasiSockets::connect(&accessor, this, remote?.into()).await }.await)
-            })
+            Box::pin(async move { lower(connect(accessor, this, address.into()).await) })
         },
     )
 }
@@ -215,11 +229,35 @@ fn datagram_target(
             let bound = HostUdpSocket::get_local_address(&mut guest.sockets(), borrow(socket));
             if let Ok(bound) = bound {
                 // The guest has named no port of its own: that of the destination is not one that the pod serves.
-                after_bind(guest, SocketAddr::new(named.ip(), 0), source, Some(bound.into()), Transport::Udp);
+                let named = SocketAddr::new(named.ip(), 0);
+                guest.net().after_bind(named, source, bound.into(), Transport::Udp, &guest.ports);
             }
         }
+        record_udp_address(guest, socket);
     }
     Ok(ports::destination(Transport::Udp, remote).map_err(ErrorCode::from)?.into())
+}
+
+/// Records a UDP socket's address after a call that may have changed it.
+fn record_udp_address(guest: &mut Guest, socket: &Resource<UdpSocket>) {
+    let bound = HostUdpSocket::get_local_address(&mut guest.sockets(), borrow(socket)).ok();
+    if let Some(state) = guest.socket_states.get(socket) {
+        state.set_udp_address(bound.map(SocketAddr::from));
+    }
+}
+
+async fn connect_udp(
+    guest: &mut Guest,
+    this: Resource<UdpSocket>,
+    named: SocketAddr,
+) -> Result<(), SocketError> {
+    let remote = datagram_target(guest, &this, named)?;
+    if let Some(state) = guest.socket_states.get(&this) {
+        state.start_udp_connect();
+    }
+    let result = guest.sockets().connect(borrow(&this), remote).await;
+    record_udp_address(guest, &this);
+    result
 }
 
 fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
@@ -254,11 +292,16 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     sockets.func_wrap_async(
         "[method]udp-socket.connect",
         |mut store: StoreContextMut<'_, Guest>, (this, address): Arguments| {
-            Box::new(async move {
-                let guest = store.data_mut();
-                let remote = datagram_target(guest, &this, address.into());
-                lower(async { guest.sockets().connect(this, remote?).await }.await)
-            })
+            Box::new(async move { lower(connect_udp(store.data_mut(), this, address.into()).await) })
+        },
+    )?;
+    sockets.func_wrap(
+        "[method]udp-socket.disconnect",
+        |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<UdpSocket>,)| {
+            let guest = store.data_mut();
+            let result = HostUdpSocket::disconnect(&mut guest.sockets(), borrow(&this));
+            record_udp_address(guest, &this);
+            lower(result)
         },
     )?;
     sockets.func_wrap_concurrent(

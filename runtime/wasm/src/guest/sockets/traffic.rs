@@ -7,8 +7,8 @@ use wasmtime_wasi::p2::bindings::sockets::tcp::HostTcpSocket;
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, TcpSocket};
 use wasmtime_wasi::sockets::WasiSocketsView as _;
 
-use super::p2::lower;
-use crate::guest::{Guest, P2_VERSION};
+use super::p2::{after_connect, lower};
+use crate::guest::{Guest, P2_VERSION, borrow};
 
 /// Makes the streams of a new connection count their bytes.
 fn count_streams(
@@ -32,7 +32,8 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         "[method]tcp-socket.finish-connect",
         |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
             let guest = store.data_mut();
-            let connected = HostTcpSocket::finish_connect(&mut guest.sockets(), this);
+            let connected = HostTcpSocket::finish_connect(&mut guest.sockets(), borrow(&this));
+            after_connect(guest, &this, connected.as_ref().err());
             if let Ok((input, output)) = &connected {
                 count_streams(guest, input, output)?;
             }

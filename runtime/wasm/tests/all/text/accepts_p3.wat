@@ -63,7 +63,7 @@
     (call $create (i32.const 0) (i32.const 0)) (call $check)
     (local.set $listener (i32.load (i32.const 4)))
     (call $bind (local.get $listener) (i32.const 0) (i32.const PORT)
-      (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0)
+      OCTETS (i32.const 0)
       (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0)) (call $check)
     (call $expect-no-peer (local.get $listener))
     (call $listen (local.get $listener) (i32.const 0)) (call $check)

@@ -292,23 +292,24 @@ pub(crate) fn accepts_tcp_p3(port: u16) -> String {
           (call $remote (i32.load (i32.const 64)) (i32.const 0)) (call $check)
           (br_if $until-reset (i32.load16_u (i32.const 8))))
         (call $exit (i32.load8_u (i32.const 10)))";
-    serves_tcp_p3(port, serve)
+    serves_tcp_p3([0; 4], port, serve)
 }
 
 /// A command of WASI 0.3 that echoes the data of its first connection, and drops that when a second one comes.
-pub(crate) fn echoes_tcp_p3(port: u16) -> String {
+pub(crate) fn echoes_tcp_p3(address: [u8; 4], port: u16) -> String {
     let serve = "(call $receive (i32.load (i32.const 64)) (i32.const 0))
         (drop (call $send (i32.load (i32.const 64)) (i32.load (i32.const 0))))
         (i32.load (i32.const 64))
         (call $accept (local.get $connections) (local.get $waitables))
         (call $close)
         (call $accept (local.get $connections) (local.get $waitables))";
-    serves_tcp_p3(port, serve)
+    serves_tcp_p3(address, port, serve)
 }
 
-fn serves_tcp_p3(port: u16, serve: &str) -> String {
+fn serves_tcp_p3(address: [u8; 4], port: u16, serve: &str) -> String {
     include_str!("accepts_p3.wat")
         .replace("SERVE", serve)
+        .replace("OCTETS", &address.map(|octet| format!("(i32.const {octet})")).join(" "))
         .replace("SOCKET_TYPES", &[TUPLES, P3_ERROR_CODE, SOCKET_TYPES].concat())
         .replace("PORT", &port.to_string())
 }
