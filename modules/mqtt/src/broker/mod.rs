@@ -30,7 +30,7 @@ mod tests;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use sampan_mqtt_wire::server::{self, Frame, Request, Violation, code};
@@ -116,16 +116,6 @@ impl Broker {
     /// Admits a new connection of a listener, unless there are too many.
     pub fn accept(&mut self, listener: usize, address: SocketAddr) -> Option<ConnectionId> {
         let (settings, peer) = (self.config.listeners.get(listener)?, address.to_string());
-        // A pod's socket on a loopback address is reached at the pod's address too. Others in 127.0.0.0/8 may be other pods.
-        let is_local = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].contains(&address.ip());
-        if !is_local && settings.addresses.iter().any(IpAddr::is_loopback) {
-            self.counters.refuse(
-                self.state.now,
-                &peer,
-                "the listener is on a loopback address, and serves only its own pod",
-            );
-            return None;
-        }
         self.traffic.sockets += 1;
         let port = settings.port;
         let mut bytes = CONNECTION_BYTES;

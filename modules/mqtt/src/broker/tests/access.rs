@@ -82,13 +82,3 @@ fn clients_cannot_write_the_brokers_own_topics() {
     lab.wait(Duration::from_secs(30));
     assert_eq!(lab.numbers(&mut peer), [1, 2]);
 }
-
-#[test]
-fn a_listener_on_a_loopback_address_serves_only_its_own_pod() {
-    let mut lab = Lab::new("listener 1884 localhost");
-    for (peer, is_served) in
-        [("127.0.0.1:9", true), ("[::1]:9", true), ("127.42.0.7:9", false), ("10.42.0.7:9", false)]
-    {
-        assert_eq!(lab.broker.accept(1, peer.parse().unwrap()).is_some(), is_served, "{peer}");
-    }
-}
