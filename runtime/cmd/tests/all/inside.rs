@@ -18,7 +18,12 @@ use crate::machine::first;
 const GUEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../modules/dist/testguest.wasm");
 
 /// Runs a command in a container of the pod `p`; returns its output and exit code.
-async fn exec(pods: &Api<Pod>, container: &str, command: &[&str], input: &[u8]) -> (Vec<u8>, String) {
+pub(crate) async fn exec(
+    pods: &Api<Pod>,
+    container: &str,
+    command: &[&str],
+    input: &[u8],
+) -> (Vec<u8>, String) {
     let streams = AttachParams::default().container(container).stdin(true).stderr(false);
     let mut process = pods.exec("p", command.to_vec(), &streams).await.unwrap();
     let (mut stdin, mut stdout, mut output) =

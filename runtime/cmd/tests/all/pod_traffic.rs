@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 
 use kube::api::LogParams;
 use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::cluster::{Cluster, TEST_TIMEOUT, is_ready, phase_of, sampan};
+use crate::inside::exec;
 use crate::privileges::Privileges;
 use crate::request::Request;
 
@@ -82,7 +84,38 @@ async fn pods_reach_each_other(cluster: &Cluster) -> String {
     let machine = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (_, output) = run(cluster, "local", &format!("tcp-send {} a", machine.local_addr().unwrap())).await;
     assert!(output.to_lowercase().contains("refused"), "{output}");
+    loopback_ports_are_private(cluster).await;
     server
+}
+
+async fn loopback_ports_are_private(cluster: &Cluster) {
+    let web = "echo private >/tmp/index.html; httpd -p 127.0.0.1:80 -h /tmp; echo listening; sleep 999";
+    let containers = json!([
+        {"name": "tcp", "image": "test/guest", "command": ["guest", "tcp-echo", "127.0.0.1:7009"]},
+        {"name": "udp", "image": "test/guest", "command": ["guest", "udp-echo", "127.0.0.1:7009"]},
+        {"name": "web", "image": "sampan/toolbox", "command": ["sh", "-c", web],
+         "readinessProbe": {"exec": {"command": ["curl", "-s", "http://localhost/"]}, "periodSeconds": 1}},
+    ]);
+    cluster.create_pod(json!({"metadata": {"name": "p"}, "spec": {"containers": containers}})).await;
+    let address = cluster.wait_for("p", is_ready).await.status.unwrap().pod_ip.unwrap();
+    let pods = cluster.pods().await;
+    for kind in ["tcp", "udp"] {
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        while !logs(cluster, "p", kind).await.contains("listening on 127.0.0.1:7009") {
+            assert!(Instant::now() < deadline, "the {kind} server listens");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let command = ["guest", &format!("{kind}-send"), "127.0.0.1:7009", "a"];
+        assert_eq!(exec(&pods, kind, &command, b"").await.0, b"a\n", "{kind}");
+    }
+
+    let (_, output) = run(cluster, "visitor", &format!("tcp-send {address}:7009 a")).await;
+    assert!(output.to_lowercase().contains("refused"), "{output}");
+
+    let mut forwarder = pods.portforward("p", &[7009]).await.unwrap();
+    let mut forwarded = forwarder.take_stream(7009).unwrap();
+    forwarded.write_u8(7).await.unwrap();
+    assert_eq!(forwarded.read_u8().await.unwrap(), 7);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
