@@ -370,15 +370,7 @@ async fn watch_runtime_events(manager: Arc<Manager>, mut events: EventStream, sh
             None => return,
             // The task that started the container reports that.
             Some(ContainerEvent::Started { .. }) => {}
-            Some(ContainerEvent::Exited { container, .. }) => {
-                let manager = manager.clone();
-                sampan_util::spawn(async move {
-                    let runtime = &manager.context().config.runtime;
-                    if let Ok(status) = runtime.container_status(&container).await {
-                        manager.container_changed(status).await;
-                    }
-                });
-            }
+            Some(ContainerEvent::Exited { container, .. }) => manager.read_exit(container),
             Some(ContainerEvent::Readiness { pod }) => manager.readiness_changed(&pod.uid),
             Some(ContainerEvent::Warning { pod, container, reason, message }) => {
                 manager.warn(&pod.uid, &container, reason, message);

@@ -23,7 +23,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use sampan_client::EventType;
-use sampan_cri::ContainerStatus;
+use sampan_cri::{ContainerId, ContainerStatus};
 use tokio::sync::{Semaphore, watch};
 
 use crate::act::{record, remove, run};
@@ -175,7 +175,14 @@ impl Manager {
             }
             self.context.objects.pin(spec::namespace(&pod), &references, &uid);
         }
+        let records = state.containers.values().flat_map(|history| &history.records);
+        let running: Vec<_> =
+            records.filter(|record| record.is_running()).map(|record| record.id.clone()).collect();
         let slot = self.slots.insert(pod, state);
+        // These were listed at the node's start. The event of an exit since then has found no pod.
+        for id in running {
+            self.read_exit(id);
+        }
         self.sync_next_images(&slot);
         match verdict {
             Some(verdict) => self.handle_event(&slot, Event::Verdict(verdict)),
@@ -256,6 +263,16 @@ impl Manager {
             slot.end_pre_stop(&record.id);
         }
         self.handle_event(&slot, Event::Container { name, record: Box::new(record) });
+    }
+
+    /// Asks the runtime for the status of a container that may have ended, in the background.
+    pub fn read_exit(self: &Arc<Self>, id: ContainerId) {
+        let manager = self.clone();
+        sampan_util::spawn(async move {
+            if let Ok(status) = manager.context.config.runtime.container_status(&id).await {
+                manager.container_changed(status).await;
+            }
+        });
     }
 
     /// The program of one of a pod's containers declared itself ready or not ready, or its problems have changed.
@@ -431,7 +448,7 @@ impl Manager {
 }
 
 /// The containers that are running.
-fn running(state: &PodState) -> Vec<sampan_cri::ContainerId> {
+fn running(state: &PodState) -> Vec<ContainerId> {
     let newest = state.containers.values().filter_map(|history| history.newest());
     newest.filter(|record: &&Record| record.exit().is_none()).map(|record| record.id.clone()).collect()
 }

@@ -35,7 +35,7 @@ impl TestNode {
 
     pub async fn start_with(adjust: impl FnOnce(&mut Config)) -> Self {
         let dir = Arc::new(DataDir::new());
-        Self::launch(FakeApi::new(), FakeRuntime::new(), dir, adjust).await
+        Self::launch(FakeApi::new(), FakeRuntime::new(), dir, adjust, |_| {}).await
     }
 
     async fn launch(
@@ -43,6 +43,7 @@ impl TestNode {
         runtime: Arc<FakeRuntime>,
         dir: Arc<DataDir>,
         adjust: impl FnOnce(&mut Config),
+        after_list: impl FnOnce(&FakeRuntime),
     ) -> Self {
         let range = RangeConfig { addressing: Addressing::Loopback, max_pods: 400, ..Default::default() };
         let network = Arc::new(PodNetwork::set_up(&range).unwrap());
@@ -54,6 +55,7 @@ impl TestNode {
         config.shutdown_grace = Duration::from_secs(20);
         adjust(&mut config);
         let kubelet = Arc::new(Kubelet::new(config).await.unwrap());
+        after_list(&runtime);
         let stop = CancellationToken::new();
         let (runner, token) = (kubelet.clone(), stop.clone());
         let task = tokio::spawn(async move { runner.run(token).await.unwrap() });
@@ -79,7 +81,13 @@ impl TestNode {
         (api, runtime, dir): (Arc<FakeApi>, Arc<FakeRuntime>, Arc<DataDir>),
         adjust: impl FnOnce(&mut Config),
     ) -> Self {
-        Self::launch(api, runtime.after_crash(), dir, adjust).await
+        Self::launch(api, runtime.after_crash(), dir, adjust, |_| {}).await
+    }
+
+    /// Restarts the agent. `meanwhile` runs when the new one has listed the containers, and does not know its pods yet.
+    pub async fn restart_with(self, meanwhile: impl FnOnce(&FakeRuntime)) -> Self {
+        let (api, runtime, dir) = self.stop().await;
+        Self::launch(api, runtime.after_crash(), dir, |_| {}, meanwhile).await
     }
 
     /// Stops the agent without a shutdown, as a crash would, and starts a new one.

@@ -147,6 +147,17 @@ async fn pods_keep_running_when_only_the_agent_restarts() {
 }
 
 #[tokio::test]
+async fn an_exit_during_the_agents_start_is_not_missed() {
+    let node = TestNode::start().await;
+    node.runtime.keeps_running.store(true, std::sync::atomic::Ordering::SeqCst);
+    node.simple("p", "Never", &["run"]);
+    node.phase("p", "Running").await;
+    let id = node.runtime.newest("a").unwrap().status.id;
+    let node = node.restart_with(|runtime| runtime.end(&id, 0, "Completed")).await;
+    node.phase("p", "Succeeded").await;
+}
+
+#[tokio::test]
 async fn a_container_that_the_agent_has_only_created_before_its_end_is_replaced() {
     for policy in ["Always", "Never"] {
         let node = TestNode::start().await;
