@@ -1,10 +1,11 @@
 //! The environment, command and arguments of one container.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, Pod};
 
-use super::error::{DownwardApiError, EnvError, FileRef};
+use super::error::{DownwardApiError, EnvError, FileRef, InvalidSecretValue};
 use super::expand::expand;
 use super::field::{self, PodAddresses};
 use super::file::{self, Files};
@@ -48,7 +49,7 @@ pub fn build(container: &Container, inputs: Inputs<'_>) -> Result<ProcessSpec, E
     let mut env = Environment::default();
     let mut skipped = Vec::new();
     for (name, value) in inputs.services {
-        env.set(name, value.clone());
+        env.set(name, Ok(value.clone()));
     }
     for source in container.env_from.iter().flatten() {
         from_source(source, inputs, &mut env, &mut skipped)?;
@@ -58,22 +59,40 @@ pub fn build(container: &Container, inputs: Inputs<'_>) -> Result<ProcessSpec, E
             env.set(&variable.name, value);
         }
     }
-    let expanded = |list: &Option<Vec<String>>| {
-        list.iter().flatten().map(|text| expand(text, |name| env.get(name))).collect::<Vec<_>>()
-    };
-    let (command, args) = (expanded(&container.command), expanded(&container.args));
-    Ok(ProcessSpec { env: env.into_list(), command, args, skipped })
+    let command = arguments("command", container.command.as_deref(), &env)?;
+    let args = arguments("args", container.args.as_deref(), &env)?;
+    Ok(ProcessSpec { env: env.into_list()?, command, args, skipped })
 }
+
+/// Expands the container's `command` or `args`.
+fn arguments(
+    field: &'static str,
+    list: Option<&[String]>,
+    env: &Environment,
+) -> Result<Vec<String>, EnvError> {
+    let mut arguments = Vec::new();
+    for (index, text) in list.unwrap_or_default().iter().enumerate() {
+        let argument = env.expand(text)?;
+        if argument.contains('\0') {
+            return Err(EnvError::NulInArgument { field, index });
+        }
+        arguments.push(argument);
+    }
+    Ok(arguments)
+}
+
+/// A variable's value. An invalid one is an error only if no later entry replaces it.
+type VariableValue = Result<String, InvalidSecretValue>;
 
 /// Names and values, in the order in which each name was first set.
 #[derive(Default)]
 struct Environment {
-    list: Vec<(String, String)>,
+    list: Vec<(String, VariableValue)>,
     index: BTreeMap<String, usize>,
 }
 
 impl Environment {
-    fn set(&mut self, name: &str, value: String) {
+    fn set(&mut self, name: &str, value: VariableValue) {
         match self.index.get(name).and_then(|at| self.list.get_mut(*at)) {
             Some(entry) => entry.1 = value,
             None => {
@@ -83,12 +102,39 @@ impl Environment {
         }
     }
 
-    fn get(&self, name: &str) -> Option<String> {
+    fn get(&self, name: &str) -> Option<VariableValue> {
         self.index.get(name).and_then(|at| self.list.get(*at)).map(|(_, value)| value.clone())
     }
 
-    fn into_list(self) -> Vec<(String, String)> {
-        self.list
+    /// Replaces each `$(NAME)`. The result is invalid if one of those values is.
+    fn expand(&self, text: &str) -> VariableValue {
+        let invalid = OnceCell::new();
+        let expanded = expand(text, |name| self.get(name)?.map_err(|error| invalid.set(error)).ok());
+        invalid.into_inner().map_or(Ok(expanded), Err)
+    }
+
+    fn into_list(self) -> Result<Vec<(String, String)>, EnvError> {
+        let mut list = Vec::new();
+        for (name, value) in self.list {
+            let value = value?;
+            if value.contains('\0') {
+                return Err(EnvError::NulInVariable(name));
+            }
+            list.push((name, value));
+        }
+        Ok(list)
+    }
+}
+
+/// A secret's value as that of a variable. WASI and the CRI carry only UTF-8, and a NUL byte would cut the value short.
+fn secret_value(pod: &Pod, name: &str, key: &str, bytes: &[u8]) -> VariableValue {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.contains('\0') => Ok(text.to_owned()),
+        _ => Err(InvalidSecretValue {
+            key: key.to_owned(),
+            namespace: spec::namespace(pod).to_owned(),
+            name: name.to_owned(),
+        }),
     }
 }
 
@@ -100,8 +146,10 @@ fn from_source(
 ) -> Result<(), EnvError> {
     let (kind, name, values) = if let Some(reference) = &source.config_map_ref {
         let optional = reference.optional == Some(true);
-        let values = match inputs.refs.config_map(&reference.name) {
-            Ok(map) => map.data.clone().unwrap_or_default(),
+        let values: Vec<(String, VariableValue)> = match inputs.refs.config_map(&reference.name) {
+            Ok(map) => {
+                map.data.iter().flatten().map(|(key, value)| (key.clone(), Ok(value.clone()))).collect()
+            }
             Err(_) if optional => return Ok(()),
             Err(error) => return Err(error.into()),
         };
@@ -113,7 +161,7 @@ fn from_source(
                 .data
                 .iter()
                 .flatten()
-                .map(|(key, value)| (key.clone(), String::from_utf8_lossy(&value.0).into_owned()))
+                .map(|(key, value)| (key.clone(), secret_value(inputs.pod, &reference.name, key, &value.0)))
                 .collect(),
             Err(_) if optional => return Ok(()),
             Err(error) => return Err(error.into()),
@@ -154,13 +202,13 @@ fn variable_value(
     container: &Container,
     inputs: Inputs<'_>,
     env: &Environment,
-) -> Result<Option<String>, EnvError> {
+) -> Result<Option<VariableValue>, EnvError> {
     if let Some(value) = variable.value.as_ref().filter(|value| !value.is_empty()) {
-        return Ok(Some(expand(value, |name| env.get(name))));
+        return Ok(Some(env.expand(value)));
     }
     match &variable.value_from {
         Some(source) => from_value_source(&variable.name, source, container, inputs),
-        None => Ok(Some(String::new())),
+        None => Ok(Some(Ok(String::new()))),
     }
 }
 
@@ -169,9 +217,9 @@ fn from_value_source(
     source: &EnvVarSource,
     container: &Container,
     inputs: Inputs<'_>,
-) -> Result<Option<String>, EnvError> {
+) -> Result<Option<VariableValue>, EnvError> {
     if let Some(reference) = &source.field_ref {
-        return Ok(Some(field::value(inputs.pod, inputs.pod_addresses, &reference.field_path)?));
+        return Ok(Some(Ok(field::value(inputs.pod, inputs.pod_addresses, &reference.field_path)?)));
     }
     if let Some(selector) = &source.resource_field_ref {
         let of = selector.container_name.as_deref().filter(|name| !name.is_empty());
@@ -181,7 +229,7 @@ fn from_value_source(
                 .map(|(_, c)| c)
                 .ok_or_else(|| DownwardApiError::ContainerNotFound(name.to_owned()))?,
         };
-        return Ok(Some(resource::value(selector, inputs.pod, subject, inputs.allocatable)?));
+        return Ok(Some(Ok(resource::value(selector, inputs.pod, subject, inputs.allocatable)?)));
     }
     let key_not_found = |kind, name: &str, key: &str| EnvError::KeyNotFound {
         key: key.to_owned(),
@@ -193,14 +241,14 @@ fn from_value_source(
         let found = inputs
             .refs
             .config_map(&reference.name)
-            .map(|map| map.data.as_ref().and_then(|data| data.get(&reference.key)).cloned());
+            .map(|map| map.data.as_ref().and_then(|data| data.get(&reference.key)).cloned().map(Ok));
         let missing = key_not_found("ConfigMap", &reference.name, &reference.key);
         return required(found.map_err(EnvError::from), reference.optional, missing);
     }
     if let Some(reference) = &source.secret_key_ref {
         let found = inputs.refs.secret(&reference.name).map(|secret| {
             let value = secret.data.as_ref().and_then(|data| data.get(&reference.key));
-            value.map(|value| String::from_utf8_lossy(&value.0).into_owned())
+            value.map(|value| secret_value(inputs.pod, &reference.name, &reference.key, &value.0))
         });
         let missing = key_not_found("Secret", &reference.name, &reference.key);
         return required(found.map_err(EnvError::from), reference.optional, missing);
@@ -211,7 +259,8 @@ fn from_value_source(
     let file = || FileRef { volume: reference.volume_name.clone(), path: reference.path.clone() };
     let found = match inputs.files.get(&(reference.volume_name.clone(), reference.path.clone())) {
         Some(text) => Ok(file::value(text, &reference.key)
-            .map_err(|source| EnvError::ParseFile { file: file(), source })?),
+            .map_err(|source| EnvError::ParseFile { file: file(), source })?
+            .map(Ok)),
         None => Err(EnvError::FileNotFound(file())),
     };
     required(
@@ -222,10 +271,10 @@ fn from_value_source(
 }
 
 fn required(
-    found: Result<Option<String>, EnvError>,
+    found: Result<Option<VariableValue>, EnvError>,
     optional: Option<bool>,
     missing: EnvError,
-) -> Result<Option<String>, EnvError> {
+) -> Result<Option<VariableValue>, EnvError> {
     match found {
         Ok(Some(value)) => Ok(Some(value)),
         _ if optional == Some(true) => Ok(None),
@@ -250,9 +299,15 @@ mod tests {
         let pod_addresses = PodAddresses { pod_ips: vec![], host_ips: vec!["192.0.2.1".parse().unwrap()] };
         let map = serde_json::from_value(json!({ "data": { "color": "red", "size": "5" } })).unwrap();
         let secret = serde_json::from_value(json!({ "data": { "password": "aHVudGVyMg==" } })).unwrap();
+        // The bytes of "p\xe4ss" and of "a\0b".
+        let binary =
+            serde_json::from_value(json!({ "data": { "latin": "cORzcw==", "nul": "YQBi" } })).unwrap();
         let refs = ReferencedObjects {
             config_maps: BTreeMap::from([("cfg".into(), Some(Arc::new(map))), ("gone".into(), None)]),
-            secrets: BTreeMap::from([("sec".into(), Some(Arc::new(secret)))]),
+            secrets: BTreeMap::from([
+                ("sec".into(), Some(Arc::new(secret))),
+                ("bin".into(), Some(Arc::new(binary))),
+            ]),
         };
         let services = [("KUBERNETES_SERVICE_HOST".to_owned(), "10.43.0.1".to_owned())];
         let inputs = Inputs {
@@ -370,5 +425,30 @@ mod tests {
             { "name": "R", "valueFrom": { "resourceFieldRef": { "resource": "requests.cpu" } } }
         ] });
         assert_eq!(env(container), ["N=ns", "C=red", "S=hunter2", "R=0"]);
+    }
+
+    #[test]
+    fn a_value_that_cannot_arrive_unchanged_is_refused() {
+        let refusal = |key: &str| {
+            format!(
+                "key {key} in Secret ns/bin cannot be an environment variable: it is not UTF-8, or has a NUL byte; \
+                 mount it as a file"
+            )
+        };
+        for key in ["latin", "nul"] {
+            let source = json!({ "secretKeyRef": { "name": "bin", "key": key, "optional": true } });
+            let container = json!({ "name": "a", "env": [{ "name": "X", "valueFrom": source }] });
+            assert_eq!(run(container).unwrap_err(), refusal(key));
+        }
+        let whole =
+            |env: Value| json!({ "name": "a", "envFrom": [{ "secretRef": { "name": "bin" } }], "env": env });
+        assert_eq!(run(whole(json!([]))).unwrap_err(), refusal("latin"));
+        assert_eq!(env(whole(json!([{ "name": "latin" }, { "name": "nul" }]))), ["latin=", "nul="]);
+        let copied = json!([{ "name": "COPY", "value": "$(nul)" }, { "name": "latin" }, { "name": "nul" }]);
+        assert_eq!(run(whole(copied)).unwrap_err(), refusal("nul"));
+
+        let variable = json!({ "name": "a", "env": [{ "name": "X", "value": "a\0b" }] });
+        assert_eq!(run(variable).unwrap_err(), "environment variable X has a NUL byte");
+        assert_eq!(run(json!({ "name": "a", "args": ["a", "\0"] })).unwrap_err(), "args[1] has a NUL byte");
     }
 }

@@ -14,6 +14,21 @@ pub enum ObjectNotFound {
     Secret(String),
 }
 
+/// A secret's value that would not reach the container unchanged. It never shows the value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "key {key} in Secret {namespace}/{name} cannot be an environment variable: it is not UTF-8, or has a NUL byte; \
+     mount it as a file"
+)]
+pub struct InvalidSecretValue {
+    /// The key.
+    pub key: String,
+    /// The namespace.
+    pub namespace: String,
+    /// The secret's name.
+    pub name: String,
+}
+
 /// Why a field or resource of the pod cannot be given to a container.
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DownwardApiError {
@@ -84,6 +99,20 @@ pub enum EnvError {
         namespace: String,
         /// The object's name.
         name: String,
+    },
+    /// Its secret has other bytes than text, which `optional` does not excuse.
+    #[error(transparent)]
+    InvalidSecretValue(#[from] InvalidSecretValue),
+    /// The value of the variable of this name would be cut short.
+    #[error("environment variable {0} has a NUL byte")]
+    NulInVariable(String),
+    /// An argument would be cut short.
+    #[error("{field}[{index}] has a NUL byte")]
+    NulInArgument {
+        /// `command` or `args`.
+        field: &'static str,
+        /// The position in that list.
+        index: usize,
     },
     /// Its `fieldRef` or `resourceFieldRef` is invalid.
     #[error(transparent)]
