@@ -99,7 +99,7 @@ impl<'a> Template<'a> {
         if !output.status.success() {
             return Err(CommandError::new(failed()));
         }
-        parse(path, &String::from_utf8_lossy(&output.stdout))
+        parse(path, &sampan_util::text::decode(&output.stdout).with_context(failed)?)
     }
 
     /// The directory, and the bases and files that its kustomization names, wherever they are.

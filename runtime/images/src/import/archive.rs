@@ -1,8 +1,10 @@
 //! Unpacks an image's archive. Only regular files with names that images use are unpacked,
 //! and no name may lead out of the target directory.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use tar::EntryType;
@@ -63,14 +65,14 @@ pub(super) fn is_regular(entry: EntryType) -> bool {
 /// Normalises an entry's name. A name that leads out of the archive is an error, because it is never
 /// an accident.
 pub(super) fn inside(name: &[u8]) -> Result<PathBuf, ImportError> {
-    let text = String::from_utf8_lossy(name);
+    let name = Path::new(OsStr::from_bytes(name));
     let mut inside = PathBuf::new();
-    for component in Path::new(text.as_ref()).components() {
+    for component in name.components() {
         match component {
             Component::Normal(part) => inside.push(part),
             Component::CurDir | Component::RootDir => {}
             Component::ParentDir | Component::Prefix(_) => {
-                return Err(ImportError::broken(format!("the entry {text:?} leads out of the archive")));
+                return Err(ImportError::broken(format!("the entry {name:?} leads out of the archive")));
             }
         }
     }

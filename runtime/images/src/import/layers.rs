@@ -2,9 +2,11 @@
 //! files are kept for the image's containers; devices are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::ops::Bound;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use tar::EntryType;
@@ -297,19 +299,19 @@ fn change(
     link: Option<Vec<u8>>,
     layer: usize,
 ) -> Result<Option<LayerChange>, ImportError> {
-    let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let name = path.file_name().unwrap_or_default();
     let parent = path.parent().map(Path::to_owned).unwrap_or_default();
     if name == OPAQUE {
         return Ok(Some(LayerChange::Empty(parent)));
     }
-    if let Some(removed) = name.strip_prefix(WHITEOUT) {
-        return Ok(Some(LayerChange::Remove(parent.join(removed))));
+    if let Some(removed) = name.as_bytes().strip_prefix(WHITEOUT.as_bytes()) {
+        return Ok(Some(LayerChange::Remove(parent.join(OsStr::from_bytes(removed)))));
     }
     Ok(match kind {
         _ if is_regular(kind) => Some(LayerChange::Add(path, Node::File(layer))),
         EntryType::Link => Some(LayerChange::Add(path, Node::Link(inside(&link.unwrap_or_default())?))),
         EntryType::Symlink => {
-            let target = PathBuf::from(String::from_utf8_lossy(&link.unwrap_or_default()).into_owned());
+            let target = OsStr::from_bytes(link.as_deref().unwrap_or_default());
             Some(LayerChange::Add(path, symlink(&parent.join(target))))
         }
         EntryType::Directory if !path.as_os_str().is_empty() => Some(LayerChange::Directory(path)),
@@ -494,5 +496,18 @@ mod tests {
             |budget| Files { memory: Allowance::of(budget), ..Files::default() }.apply(layer.path(), 0);
         assert!(apply(32 << 20).is_ok());
         assert!(matches!(apply(4 << 20), Err(ImportError::Memory(..))));
+    }
+
+    #[test]
+    fn names_that_are_not_utf8_keep_their_bytes() {
+        let name = Path::new(OsStr::from_bytes(b"m\xe4rz"));
+        let entry =
+            |path: &[u8], kind| change(inside(path).unwrap(), kind, Some(b"m\xe4rz".into()), 0).unwrap();
+        assert_eq!(entry(b"m\xe4rz", FILE), Some(LayerChange::Add(name.into(), Node::File(0))));
+        assert_eq!(entry(b".wh.m\xe4rz", FILE), Some(LayerChange::Remove(name.into())));
+        assert_eq!(
+            entry(b"l", EntryType::Symlink),
+            Some(LayerChange::Add("l".into(), Node::Link(name.into())))
+        );
     }
 }

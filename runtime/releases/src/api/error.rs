@@ -33,6 +33,8 @@ pub(crate) enum ReleaseError {
     InvalidStatus(#[source] serde_json::Error),
     #[error("{0} does not exist")]
     MissingReference(ObjectRef),
+    #[error("the key {key} of {object} is not UTF-8")]
+    NotUtf8 { key: String, object: String },
     #[error(transparent)]
     Memory(#[from] MemoryError),
     #[error(transparent)]
@@ -75,6 +77,7 @@ impl ReleaseError {
             | Self::InvalidSpec(_)
             | Self::InvalidStatus(_)
             | Self::MissingReference(_)
+            | Self::NotUtf8 { .. }
             | Self::CompressRecord(_) => false,
         }
     }

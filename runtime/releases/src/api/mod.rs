@@ -10,7 +10,7 @@ mod versions;
 
 pub use release::needed_bundles;
 pub(crate) use release::{
-    COLLECTION, COMPONENT, IfMissing, Lane, Permits, Release, SiteScope, escape, optional, releases,
-    resource, site_collection, site_releases, status_of, statuses,
+    COLLECTION, COMPONENT, IfMissing, Lane, Permits, Release, SiteScope, decode_text, escape, optional,
+    releases, resource, site_collection, site_releases, status_of, statuses,
 };
 pub use versions::{DataVersion, DataVersions, ReleaseName, cluster_versions, site_versions};

@@ -350,11 +350,14 @@ impl Release {
     }
 
     /// The data of the Secret or ConfigMap that the spec refers to.
-    pub(crate) async fn data(&self, reference: &ObjectRef) -> Result<BTreeMap<String, String>, ReleaseError> {
+    pub(crate) async fn data(
+        &self,
+        reference: &ObjectRef,
+    ) -> Result<BTreeMap<String, Vec<u8>>, ReleaseError> {
         let object = self.referenced(reference).await?.unwrap_or_default();
         let decode = |value: &str| match reference.kind() {
-            "Secret" => String::from_utf8_lossy(&STANDARD.decode(value).unwrap_or_default()).into_owned(),
-            _ => value.to_owned(),
+            "Secret" => STANDARD.decode(value).unwrap_or_default(),
+            _ => value.into(),
         };
         let data = object.get("data").and_then(Value::as_object).into_iter().flatten();
         Ok(data.map(|(key, value)| (key.clone(), decode(value.as_str().unwrap_or_default()))).collect())
@@ -363,14 +366,27 @@ impl Release {
     /// The variables that the spec names; `None` without `postBuild`.
     pub(crate) async fn variables(&self) -> Result<Option<sampan_bundle::Variables>, ReleaseError> {
         let Some(post_build) = &self.spec.post_build else { return Ok(None) };
-        let mut variables = sampan_bundle::Variables::new();
+        // A value that a later one replaces need not be text.
+        let mut values = BTreeMap::new();
         for reference in &post_build.substitute_from {
-            variables.extend(self.data(reference).await?);
+            for (key, value) in self.data(reference).await? {
+                values.insert(key.clone(), decode_text(reference, &key, value));
+            }
         }
-        variables.extend(post_build.substitute.clone());
+        values.extend(post_build.substitute.iter().map(|(key, value)| (key.clone(), Ok(value.clone()))));
+        let mut variables = sampan_bundle::Variables::new();
+        for (key, value) in values {
+            variables.insert(key, value?);
+        }
         trim_values(&mut variables);
         Ok(Some(variables))
     }
+}
+
+/// The value of a key in a Secret or ConfigMap as a string.
+pub(crate) fn decode_text(reference: &ObjectRef, key: &str, value: Vec<u8>) -> Result<String, ReleaseError> {
+    String::from_utf8(value)
+        .map_err(|_| ReleaseError::NotUtf8 { key: key.to_owned(), object: reference.to_string() })
 }
 
 /// What to do if a Release does not exist.
@@ -388,5 +404,19 @@ fn drop_nulls(value: &mut Value) {
         }
         Value::Array(items) => items.iter_mut().for_each(drop_nulls),
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_is_not_utf8_is_refused_by_its_key() {
+        let reference: ObjectRef =
+            serde_json::from_value(json!({ "kind": "Secret", "name": "site" })).unwrap();
+        assert_eq!(decode_text(&reference, "PASSWORD", "päss".into()).unwrap(), "päss");
+        let error = decode_text(&reference, "PASSWORD", b"p\xe4ss".into()).unwrap_err();
+        assert_eq!(error.to_string(), format!("the key PASSWORD of {reference} is not UTF-8"));
     }
 }

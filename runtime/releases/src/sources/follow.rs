@@ -12,9 +12,9 @@ use sampan_util::backoff::Backoff;
 use sampan_util::error::chain;
 use tokio::time::Instant;
 
-use crate::api::Release;
 use crate::api::error::ReleaseError;
 use crate::api::records::RecordError;
+use crate::api::{Release, decode_text};
 use crate::machine::Machine;
 use crate::model::package::version_of;
 use crate::model::spec::ObjectRef;
@@ -170,8 +170,9 @@ pub(crate) async fn keys(release: &Release) -> Result<Vec<PublicKey>, SourceErro
     let (location, pem) = match &release.spec.verify.secret_ref {
         Some(reference) => {
             let data = release.data(reference).await?;
-            let keys: Vec<String> =
-                data.into_iter().filter(|(name, _)| name.ends_with(".pub")).map(|(_, key)| key).collect();
+            let files = data.iter().filter(|(name, _)| name.ends_with(".pub"));
+            // The keys are ASCII, and comments between them may be in any encoding.
+            let keys: Vec<_> = files.map(|(_, pem)| String::from_utf8_lossy(pem)).collect();
             (format!("the *.pub of {reference}"), keys.join("\n"))
         }
         None => {
@@ -287,9 +288,12 @@ impl Follower<'_> {
             let repository = self.url.split_once("://").map_or(self.url, |(_, rest)| rest);
             access.credentials = sampan_kubelet::act::credentials::from_secret(&secret, repository);
             let mut data = release.data(reference).await?;
-            let [username, password, identity_token] =
-                ["username", "password", "bearerToken"].map(|key| data.remove(key).unwrap_or_default());
-            let plain = PullCredentials { username, password, identity_token };
+            let mut text = |key| decode_text(reference, key, data.remove(key).unwrap_or_default());
+            let plain = PullCredentials {
+                username: text("username")?,
+                password: text("password")?,
+                identity_token: text("bearerToken")?,
+            };
             access.credentials.extend((plain != PullCredentials::default()).then_some(plain));
             if access.credentials.is_empty() {
                 return Err(SourceError::NoCredentials {
@@ -300,8 +304,7 @@ impl Follower<'_> {
         }
         if let Some(reference) = &spec.cert_secret_ref {
             let mut data = release.data(reference).await?;
-            let [ca, certificate, key] =
-                ["ca.crt", "tls.crt", "tls.key"].map(|key| data.remove(key).map(String::into_bytes));
+            let [ca, certificate, key] = ["ca.crt", "tls.crt", "tls.key"].map(|key| data.remove(key));
             if certificate.is_some() != key.is_some() || (ca.is_none() && key.is_none()) {
                 return Err(SourceError::IncompleteCertificates(reference.clone()));
             }

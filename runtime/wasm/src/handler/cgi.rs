@@ -34,7 +34,18 @@ pub(crate) fn arguments(template: &str, uri: &Uri) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// The variables that describe a request whose body has `length` bytes.
+/// Whether variables can hold a request's path and headers unchanged: they are UTF-8, without NUL bytes.
+pub(crate) fn fits_variables(head: &Parts) -> bool {
+    let path = percent_decode_str(head.uri.path()).decode_utf8();
+    path.is_ok_and(|path| !path.contains('\0')) && has_utf8_values(&head.headers)
+}
+
+/// Whether all values of these headers are UTF-8.
+pub(crate) fn has_utf8_values(headers: &HeaderMap) -> bool {
+    headers.values().all(|value| str::from_utf8(value.as_bytes()).is_ok())
+}
+
+/// The variables that describe a request which [fits them](fits_variables), and whose body has `length` bytes.
 pub(crate) fn environment(
     head: &Parts,
     matched: &RouteMatch,
@@ -43,7 +54,7 @@ pub(crate) fn environment(
 ) -> Vec<(String, String)> {
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let server = authority(&head.uri, &head.headers).parse::<http::uri::Authority>().ok();
-    let path = percent_decode_str(&matched.rest).decode_utf8_lossy().replace('\0', "%00");
+    let path = percent_decode_str(&matched.rest).decode_utf8_lossy().into_owned();
     let fixed = [
         ("AUTH_TYPE", String::new()),
         ("CONTENT_LENGTH", length.to_string()),
@@ -95,18 +106,20 @@ pub(crate) fn parse_response(output: &Bytes) -> Result<(StatusCode, HeaderMap, B
     loop {
         let line = lines.next().ok_or(ResponseError::UnterminatedHeaders)?;
         offset += line.len();
-        let line = String::from_utf8_lossy(line.trim_ascii_end());
+        let line = line.trim_ascii_end();
         if line.is_empty() {
             break;
         }
-        let invalid = || ResponseError::InvalidHeader(line.chars().take(100).collect());
-        let (name, value) = line.split_once(':').ok_or_else(invalid)?;
-        let name = HeaderName::try_from(name.trim()).map_err(|_| invalid())?;
-        let value = value.trim();
+        let invalid =
+            || ResponseError::InvalidHeader(String::from_utf8_lossy(line).chars().take(100).collect());
+        let mut parts = line.splitn(2, |byte| *byte == b':').map(<[u8]>::trim_ascii);
+        let (name, value) = parts.next().zip(parts.next()).ok_or_else(invalid)?;
+        let name = HeaderName::from_bytes(name).map_err(|_| invalid())?;
         if name == "status" {
-            status = Some(value.split(' ').next().and_then(|code| code.parse().ok()).ok_or_else(invalid)?);
+            let code = value.split(|byte| *byte == b' ').next().unwrap_or_default();
+            status = Some(StatusCode::from_bytes(code).map_err(|_| invalid())?);
         } else if name != CONTENT_LENGTH && name != TRANSFER_ENCODING {
-            let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
+            let value = HeaderValue::from_bytes(value).map_err(|_| invalid())?;
             headers.try_append(name, value).map_err(|_| ResponseError::TooManyHeaders)?;
         }
     }
@@ -168,5 +181,18 @@ mod tests {
         }
         assert_eq!(value("HTTP_PROXY"), None);
         assert_eq!(arguments("${SCRIPT_NAME} ${ARGS}", &head.uri), ["/cgi/a%20b", "x=1", "y"]);
+    }
+
+    #[test]
+    fn bytes_that_are_not_utf8_are_refused_in_a_request_and_kept_in_a_response() {
+        let fits = |path: &str, value: &[u8]| {
+            fits_variables(&http::Request::get(path).header("x-name", value).body(()).unwrap().into_parts().0)
+        };
+        assert!(fits("/m%C3%A4rz?%E4", "märz".as_bytes()));
+        assert!(!fits("/m%E4rz", b"a"));
+        assert!(!fits("/a%00", b"a"));
+        assert!(!fits("/", b"m\xe4rz"));
+        let (_, headers, _) = parse_response(&Bytes::from_static(b"Location: /m\xe4rz\n\n")).unwrap();
+        assert_eq!(headers[LOCATION].as_bytes(), b"/m\xe4rz");
     }
 }

@@ -79,6 +79,9 @@ impl SpinV1 {
             "OPTIONS" => Method::Options,
             _ => return Ok(plain(StatusCode::METHOD_NOT_ALLOWED, "")),
         };
+        if !super::cgi::has_utf8_values(&head.headers) {
+            return Ok(plain(StatusCode::BAD_REQUEST, "a header is not UTF-8\n"));
+        }
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         let request = Request {
             method,

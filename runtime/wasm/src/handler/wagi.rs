@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use http::request::Parts;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p2::pipe::{MemoryInputPipe, MemoryOutputPipe};
 use wasmtime_wasi_http::WasiBody;
@@ -42,6 +42,12 @@ impl Wagi {
         let has_instance = AtomicBool::new(false);
         let limit = bodies::limit(&pool.container);
         let (head, body) = request.into_parts();
+        if !cgi::fits_variables(&head) {
+            return Ok(bodies::plain(
+                StatusCode::BAD_REQUEST,
+                "the path or a header is not UTF-8, or has a NUL byte\n",
+            ));
+        }
         let exchange = async {
             let Some((body, _room)) = pool.bodies.read(body, limit).await else { return Ok(None) };
             let run = self.run(&head, matched, client, body, limit, &has_instance);

@@ -76,7 +76,9 @@ impl Broker {
             "mqtts" | "ssl" => 8883,
             _ => return None,
         };
-        let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let decode = |text: &str| Some(percent_decode_str(text).decode_utf8().ok()?.into_owned());
+        // `query_pairs` would replace what is not UTF-8.
+        decode(url.query().unwrap_or_default())?;
         let broker = Self {
             scheme: url.scheme().to_owned(),
             host: url.host_str().filter(|host| !host.is_empty())?.to_owned(),
@@ -90,7 +92,7 @@ impl Broker {
             fallback_id: None,
             alpn: None,
         };
-        Some(broker.with_login(&decode(url.username()), &decode(url.password().unwrap_or_default())))
+        Some(broker.with_login(&decode(url.username())?, &decode(url.password().unwrap_or_default())?))
     }
 
     /// The broker that a container's variables name, or else its Spin application; `None` if neither does.
@@ -183,6 +185,8 @@ mod tests {
             ("tcp://10.0.0.1:1?client_id=a", Some("tcp://10.0.0.1:1")),
             ("ws://broker", None),
             ("mqtt://", None),
+            ("mqtt://me:p%E4ss@broker", None),
+            ("mqtt://broker?client_id=%E4", None),
             ("mqtt://broker:65536", None),
         ] {
             assert_eq!(

@@ -12,9 +12,10 @@ mod start;
 mod units;
 mod user;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{DirBuilder, Permissions};
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -208,8 +209,8 @@ fn take_own_options(args: &mut InstallArgs) -> Result<(), CommandError> {
         } else if text == "--root" {
             let folder: Option<OsString> = words.next();
             args.root = Some(folder.ok_or_else(|| CommandError::new("--root is not a directory"))?.into());
-        } else if let Some(folder) = text.strip_prefix("--root=") {
-            args.root = Some(folder.into());
+        } else if let Some(folder) = word.as_bytes().strip_prefix(b"--root=") {
+            args.root = Some(OsStr::from_bytes(folder).into());
         } else if text == "--user" {
             args.user = Some(words.next().unwrap_or_default().to_string_lossy().into_owned());
         } else if let Some(name) = text.strip_prefix("--user=") {

@@ -63,7 +63,7 @@ pub(super) fn select(
 /// The files that match a pattern, which is relative to `base`.
 pub(super) fn matching(base: &Path, pattern: &str) -> Result<Vec<PathBuf>, ImportError> {
     let base: PathBuf = base.components().collect();
-    let whole = format!("{}/{}", Pattern::escape(&base.to_string_lossy()), pattern.trim_start_matches("./"));
+    let whole = format!("{}/{}", Pattern::escape(utf8(&base)?), pattern.trim_start_matches("./"));
     let mut files = Vec::new();
     for (count, path) in glob::glob(&whole).map_err(invalid(pattern))?.enumerate() {
         if count >= limits::FILES {
@@ -75,6 +75,11 @@ pub(super) fn matching(base: &Path, pattern: &str) -> Result<Vec<PathBuf>, Impor
         }
     }
     Ok(files)
+}
+
+/// A path as a string, as patterns and Spin's lock file need it.
+pub(super) fn utf8(path: &Path) -> Result<&str, ImportError> {
+    path.to_str().ok_or_else(|| ImportError::unsupported(format!("the path {path:?} is not UTF-8")))
 }
 
 /// A path relative to a directory with which it begins.
@@ -130,5 +135,11 @@ mod tests {
             let error = selected(mount).unwrap_err();
             assert!(error.contains(part), "{error}");
         }
+    }
+
+    #[test]
+    fn a_directory_whose_name_is_not_utf8_is_refused() {
+        use std::os::unix::ffi::OsStrExt as _;
+        assert!(matching(std::ffi::OsStr::from_bytes(b"m\xe4rz").as_ref(), EVERYTHING).is_err());
     }
 }

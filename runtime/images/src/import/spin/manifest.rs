@@ -158,7 +158,9 @@ impl SpinManifest {
                 assets::select(&self.directory, &inputs.files, &inputs.exclude_files).map_err(within)?;
             for (path, file) in files {
                 let content = contents.add(blob_of(&file)?);
-                component.files.push(Asset { content, path: path.to_string_lossy().into_owned() });
+                component
+                    .files
+                    .push(Asset { content, path: assets::utf8(&path).map_err(within)?.to_owned() });
             }
         }
         let (first, others) = contents.components(locked.plan()?)?;
