@@ -10,6 +10,8 @@
 //!
 //! The directory belongs to a pod, and a stream may come from anywhere. So no link is ever followed, and every name is
 //! opened or created relative to its open parent.
+//!
+//! [`sync_volumes`] makes such directories durable in place.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files"))]
 
@@ -20,6 +22,7 @@ mod record;
 mod revisions;
 mod staging;
 mod stream;
+mod sync;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -31,4 +34,5 @@ pub use record::{ContentId, Entry, Record, Report, Sink, Size};
 pub use revisions::Revisions;
 pub use staging::{MIN_RESERVE, Staging, check_room, replace, supports_reflinks};
 pub use stream::{Encoder, Parser};
+pub use sync::sync_volumes;
 pub use walk::{has_entries, measure};

@@ -107,7 +107,10 @@ mod tests {
         assert_eq!(Level::of_number(0), Level::OLDEST);
         assert_eq!(Level::of_number(9).version(), None);
         let error = "0.1".parse::<Level>().unwrap_err().to_string();
-        assert_eq!(error, "invalid version \"0.1\": this build can emulate 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8");
+        assert_eq!(
+            error,
+            "invalid version \"0.1\": this build can emulate 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8"
+        );
         let own = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
         assert_eq!(own.parse(), Ok(Level::NEWEST));
     }

@@ -93,6 +93,7 @@ async fn compare_starts(pods: &Api<Pod>, containerd: &Containerd, folder: &Path)
         host_addresses: tokio::sync::watch::channel(vec![]).1,
         host_port_policy: std::sync::Arc::new(sampan_linux::NoClients),
         rotation,
+        journal: std::sync::Arc::new(sampan_store::journal::Journal::new(folder.join("direct/journal"))),
     };
     let direct = LinuxRuntime::new(Client::new(&containerd.socket()), config)?;
     let mut running = watch_running(pods.clone());

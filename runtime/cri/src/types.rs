@@ -184,6 +184,10 @@ pub struct ContainerConfig {
     /// The paths in the container of those mounts that are meant to outlast its pod: claims and paths of the host.
     #[serde(default)]
     pub persistent_mounts: Vec<String>,
+    /// The volumes on the host that hold its work. After it has exited with 0, it counts as running until they are synced,
+    /// and ends with [`SYNC_FAILED`] if they cannot be. No power cut may leave it succeeded without what it wrote to them.
+    #[serde(default)]
+    pub synced_volumes: Vec<PathBuf>,
     /// Its pod's volumes in memory, if it can write to one of them.
     #[serde(default)]
     pub memory_volumes: Option<MemoryVolumes>,
@@ -243,11 +247,16 @@ pub enum ContainerState {
     Exited(ContainerExit),
 }
 
+/// The exit code of a container that exited with 0, but whose volumes were not synced: `EX_IOERR` of `sysexits.h`.
+pub const SYNC_FAILED: i32 = 74;
+/// The message of such a container if its grace period ended during the sync.
+pub const SYNC_ABANDONED: &str = "the container was stopped before its volumes were synced";
+
 /// How a container ended.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ContainerExit {
     /// The exit code; 137 for killed and out of memory, 143 for ended by the stop request, 134 for a
-    /// trap, 139 for a stack overflow, 255 if unknown.
+    /// trap, 139 for a stack overflow, [`SYNC_FAILED`], 255 if unknown.
     pub code: i32,
     /// `Completed`, `Error`, `OOMKilled`, `StartError` or `Unknown`.
     pub reason: String,

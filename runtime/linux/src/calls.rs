@@ -12,6 +12,7 @@ use crate::convert::OWNER;
 use crate::host_ports::HostPorts;
 use crate::proto::cri;
 use crate::runtime::Config;
+use crate::volume_sync::VolumeSyncs;
 
 /// The time limit for queries.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,6 +40,7 @@ pub(crate) struct Inner {
     /// The locks of [`Inner::lock_sandbox`] that are in use, by sandbox ID.
     pub(crate) sandbox_locks: parking_lot::Mutex<HashMap<String, Weak<Mutex<()>>>>,
     pub(crate) host_ports: HostPorts,
+    pub(crate) syncs: VolumeSyncs,
     pub(crate) events: broadcast::Sender<ContainerEvent>,
 }
 

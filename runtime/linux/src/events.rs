@@ -110,6 +110,7 @@ async fn relist(runtime: &Inner, seen: &mut States) -> Result<(), RuntimeError> 
             Change::Ended => ContainerEvent::Exited { pod, container },
         });
     }
+    runtime.syncs.retain(&listed);
     Ok(())
 }
 

@@ -35,6 +35,7 @@ mod system;
 pub mod testing;
 mod unseen;
 mod users;
+mod volume_sync;
 
 pub use cgroups::remove_class_cgroups;
 pub use client::Client;

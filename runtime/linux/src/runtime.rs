@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
@@ -12,6 +12,7 @@ use sampan_cri::{
     ContainerStats, ContainerStatus, EventStream, RuntimeError, SandboxConfig, SandboxId, SandboxStatus,
     Streams,
 };
+use sampan_store::journal::Journal;
 use tokio::net::TcpStream;
 use tokio::sync::{OnceCell, broadcast};
 use tokio_stream::wrappers::BroadcastStream;
@@ -23,6 +24,7 @@ use crate::convert::{self, raw};
 use crate::host_ports::{self, HostPortPolicy, HostPorts};
 use crate::logs::{self, Rotation};
 use crate::proto::cri;
+use crate::volume_sync::{self, VolumeSyncs};
 use crate::{events, exec, features, hosts, images, inside, users};
 
 /// How many bytes of a command's output are kept.
@@ -41,6 +43,8 @@ pub struct Config {
     pub host_port_policy: Arc<dyn HostPortPolicy>,
     /// When logs are rotated.
     pub rotation: Rotation,
+    /// The node's journal, which records whose volumes are synced.
+    pub journal: Arc<Journal>,
 }
 
 /// The Linux runtime. Clones share all state.
@@ -75,6 +79,7 @@ impl LinuxRuntime {
             choosing_ids: tokio::sync::Mutex::default(),
             sandbox_locks: parking_lot::Mutex::default(),
             host_ports: HostPorts::default(),
+            syncs: VolumeSyncs::new(),
             events,
         });
         sampan_util::spawn(events::watch(Arc::downgrade(&inner)));
@@ -197,16 +202,13 @@ impl ContainerRuntime for LinuxRuntime {
         let config = crate::sub_paths::pin(id, config)
             .await
             .map_err(|source| RuntimeError::Io { operation: "mounting a subPath".into(), source })?;
+        let synced = inner.syncs.annotation(&config.synced_volumes)?;
+        let mut config =
+            convert::container(&inner.owner, (id, &made_from), &hosts, &port_mappings, user_name, config);
+        config.annotations.extend(synced.map(|volumes| (volume_sync::ANNOTATION.to_owned(), volumes)));
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: id.to_owned(),
-            config: Some(convert::container(
-                &inner.owner,
-                (id, &made_from),
-                &hosts,
-                &port_mappings,
-                user_name,
-                config,
-            )),
+            config: Some(config),
             sandbox_config: Some(convert::sandbox(&inner.owner, driver, &made_from)),
         };
         let mut client = inner.client.runtime();
@@ -238,13 +240,19 @@ impl ContainerRuntime for LinuxRuntime {
     }
 
     async fn stop_container(&self, id: &ContainerId, grace: Duration) -> Result<(), RuntimeError> {
-        let grace = Box::pin(self.inner.send_stop_signal(raw(&id.0), grace)).await?;
+        let began_at = Instant::now();
+        let left = Box::pin(self.inner.send_stop_signal(raw(&id.0), grace)).await?;
         let request =
-            cri::StopContainerRequest { container_id: raw(&id.0).to_owned(), timeout: seconds(grace) };
+            cri::StopContainerRequest { container_id: raw(&id.0).to_owned(), timeout: seconds(left) };
         let mut client = self.inner.client.runtime();
-        call_with_timeout(grace + LONG_REQUEST_TIMEOUT, "StopContainer", client.stop_container(request))
-            .await
-            .map(drop)
+        call_with_timeout(left + LONG_REQUEST_TIMEOUT, "StopContainer", client.stop_container(request))
+            .await?;
+        match self.inner.status(raw(&id.0)).await {
+            Ok(status) => self.inner.end_sync(&status, grace.saturating_sub(began_at.elapsed())).await,
+            Err(RuntimeError::NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     async fn remove_container(&self, id: &ContainerId) -> Result<(), RuntimeError> {
@@ -259,7 +267,7 @@ impl ContainerRuntime for LinuxRuntime {
     async fn container_status(&self, id: &ContainerId) -> Result<ContainerStatus, RuntimeError> {
         let scheme = &self.inner.version_info().await?.name;
         let status = self.inner.status(raw(&id.0)).await?;
-        Ok(convert::container_status(scheme, &status))
+        Ok(self.inner.synced_status(scheme, &status).await)
     }
 
     async fn list_containers(
@@ -271,7 +279,7 @@ impl ContainerRuntime for LinuxRuntime {
         let mut all = Vec::with_capacity(listed.len());
         for container in listed {
             match self.inner.status(&container.id).await {
-                Ok(status) => all.push(convert::container_status(scheme, &status)),
+                Ok(status) => all.push(self.inner.synced_status(scheme, &status).await),
                 // The container was removed meanwhile.
                 Err(RuntimeError::NotFound { .. }) => {}
                 Err(error) => return Err(error),

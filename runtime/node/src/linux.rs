@@ -17,6 +17,7 @@ use sampan_linux::{
     Client, CompositeImages, CompositeRuntime, Config, LinuxImages, LinuxRuntime, Rotation, RuntimeSocket,
 };
 use sampan_network::{Cidrs, PodNetwork, Policies, cni, masquerade};
+use sampan_store::journal::Journal;
 use serde_json::Value;
 
 use self::installed::Installed;
@@ -73,10 +74,11 @@ pub(crate) async fn with_linux_runtime(
     network: &PodNetwork,
     cluster: Cidrs,
     policies: &Policies,
+    journal: &Arc<Journal>,
 ) -> Result<Runtime, CommandError> {
     let Some(found) = find(settings) else { return Ok(wasm) };
     if const { LINUX_CONTAINERS.is_built } {
-        return combine(wasm, &found, settings, network, cluster, policies).boxed().await;
+        return combine(wasm, &found, settings, network, cluster, policies, journal).boxed().await;
     }
     tracing::info!(socket = %found.path().display(), "no Linux containers: {}", LINUX_CONTAINERS.missing());
     Ok(wasm)
@@ -106,6 +108,7 @@ async fn combine(
     network: &PodNetwork,
     cluster: Cidrs,
     policies: &Policies,
+    journal: &Arc<Journal>,
 ) -> Result<Runtime, CommandError> {
     let socket = found.path().display().to_string();
     let Some(gateway) = network.reserve_gateway() else {
@@ -126,6 +129,7 @@ async fn combine(
                 max_bytes: settings.pods.logs.max_bytes,
                 max_files: settings.pods.logs.max_files,
             },
+            journal: journal.clone(),
         },
     );
     let runtime = runtime.with_context(|| "Linux containers cannot run".to_owned())?;

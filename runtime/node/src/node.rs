@@ -181,6 +181,7 @@ async fn start_runtimes_and_kubelet(
         &network,
         ranges.cluster_cidr,
         &policies,
+        &wasm.journal,
     )
     .await?;
     let images = settings.registries.require_signatures(images, &settings.data_dir, &process.meter);

@@ -110,6 +110,7 @@ impl Bench {
             resources,
             sub_paths: Vec::new(),
             persistent_mounts: Vec::new(),
+            synced_volumes: Vec::new(),
             memory_volumes: None,
             priority: 0,
             ports: vec![],

@@ -58,6 +58,7 @@ impl Subject for Fake {
             resources: ContainerResources::default(),
             sub_paths: Vec::new(),
             persistent_mounts: Vec::new(),
+            synced_volumes: Vec::new(),
             memory_volumes: None,
             priority: 0,
             ports: vec![],

@@ -11,7 +11,7 @@ use sampan_cri::{
     ContainerConfig, ContainerId, ContainerPort, Device, ImageInfo, LinuxContainer, MemoryVolumes, Mount,
 };
 
-use super::{env_files, limits, linux, mixed, termination_message, workload};
+use super::{env_files, limits, linux, mixed, synced_volumes, termination_message, workload};
 use crate::ApiError;
 use crate::context::Context;
 use crate::devices::DeviceError;
@@ -116,6 +116,7 @@ pub async fn build(
         working_dir: container.working_dir.clone().filter(|directory| !directory.is_empty()),
         sub_paths: sub_paths(request, &mounts),
         persistent_mounts: persistent_mounts(request),
+        synced_volumes: synced_volumes::of_container(pod, &container.name, request.volumes),
         memory_volumes: memory_volumes(context, request, &mounts),
         mounts,
         devices: block_devices(request)?,

@@ -19,6 +19,7 @@ pub mod sandbox;
 pub mod stand_in;
 pub mod start;
 pub mod stop;
+mod synced_volumes;
 mod termination_message;
 pub mod volumes;
 pub mod workload;

@@ -72,6 +72,15 @@ impl Mock {
         self.known.lock().containers[id.0.trim_start_matches("mock://")].1.clone()
     }
 
+    /// Makes all containers ones of an earlier boot.
+    pub(crate) fn reboot(&self) {
+        for (_, config) in self.known.lock().containers.values_mut() {
+            if let Some(volumes) = config.annotations.get_mut("sampan.dev/synced-volumes") {
+                *volumes = volumes.replace(r#""boot_id":""#, r#""boot_id":"before "#);
+            }
+        }
+    }
+
     /// Makes the next stop of a sandbox fail.
     pub(crate) fn fail_next_stop(&self) {
         self.known.lock().fails_next_stop = true;

@@ -38,6 +38,7 @@ pub(crate) fn container(image_id: &str, attempt: u32, command: &[&str]) -> Conta
         resources: ContainerResources::default(),
         sub_paths: Vec::new(),
         persistent_mounts: Vec::new(),
+        synced_volumes: Vec::new(),
         memory_volumes: None,
         priority: 0,
         ports: vec![],
@@ -62,5 +63,6 @@ pub(crate) fn config(folder: &Path) -> Config {
         host_addresses: tokio::sync::watch::channel(vec![]).1,
         host_port_policy: std::sync::Arc::new(sampan_linux::NoClients),
         rotation: Rotation { max_bytes: 10 << 20, max_files: 5 },
+        journal: std::sync::Arc::new(sampan_store::journal::Journal::new(folder.join("journal"))),
     }
 }

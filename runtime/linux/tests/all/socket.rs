@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use sampan_cri::testing::conformance::{Program, Subject, run_all};
 use sampan_cri::{
-    CapturedOutput, CommandEnd, ContainerConfig, ContainerRuntime, ContainerState, Mount, RuntimeError,
-    SandboxConfig, SandboxId, Streams,
+    CapturedOutput, CommandEnd, ContainerConfig, ContainerExit, ContainerId, ContainerRuntime,
+    ContainerState, Mount, RuntimeError, SYNC_FAILED, SandboxConfig, SandboxId, Streams,
 };
 use sampan_linux::{Client, LinuxRuntime};
 use tempfile::TempDir;
@@ -171,4 +171,59 @@ async fn the_runtime_is_told_what_to_relabel_and_what_to_mask() {
     assert_eq!(mounts, [("/own", true), ("/shared", false), ("/etc/hosts", true)]);
     let masked = sent.linux.unwrap().security_context.unwrap().masked_paths;
     assert!(masked.iter().any(|path| path == "/sys/devices/virtual/powercap"), "{masked:?}");
+}
+
+/// Runs a container that exits with 0, without reading its status.
+async fn succeed(mock: &Mock, runtime: &LinuxRuntime, sandbox: &SandboxId, volumes: &[&Path]) -> ContainerId {
+    let config = ContainerConfig {
+        name: format!("job-{}", mock.fake.containers().len()),
+        synced_volumes: volumes.iter().map(|path| path.to_path_buf()).collect(),
+        ..pods::container("i", 0, &["exit", "0"])
+    };
+    let id = runtime.create_container(sandbox, config).await.unwrap();
+    runtime.start_container(&id).await.unwrap();
+    exit_of(&*mock.fake, &ContainerId(id.0.replace("mock://", ""))).await;
+    id
+}
+
+async fn exit_of(runtime: &dyn ContainerRuntime, id: &ContainerId) -> ContainerExit {
+    loop {
+        if let ContainerState::Exited(exit) = runtime.container_status(id).await.unwrap().state {
+            return exit;
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_success_counts_only_if_the_volumes_were_synced_in_its_boot() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mock, runtime, sandbox) = with_sandbox(folder.path()).await;
+    let restart = || LinuxRuntime::new(Client::new(&folder.path().join("s")), pods::config(folder.path()));
+
+    let without_volumes = succeed(&mock, &runtime, &sandbox, &[]).await;
+    assert_eq!(exit_of(&runtime, &without_volumes).await.code, 0);
+    assert!(!folder.path().join("journal").exists());
+
+    let synced = succeed(&mock, &runtime, &sandbox, &[folder.path()]).await;
+    assert_eq!(exit_of(&runtime, &synced).await.code, 0);
+    let failed = succeed(&mock, &runtime, &sandbox, &[&folder.path().join("unplugged")]).await;
+    assert!(exit_of(&runtime, &failed).await.message.starts_with("failed to sync the volume"));
+
+    let before_restart = succeed(&mock, &runtime, &sandbox, &[folder.path()]).await;
+    let runtime = restart().unwrap();
+    assert_eq!(exit_of(&runtime, &before_restart).await.code, 0);
+
+    let before_power_cut = succeed(&mock, &runtime, &sandbox, &[folder.path()]).await;
+    mock.reboot();
+    let runtime = restart().unwrap();
+    for (id, code) in [
+        (without_volumes, 0),
+        (synced, 0),
+        (failed, SYNC_FAILED),
+        (before_restart, 0),
+        (before_power_cut, 255),
+    ] {
+        assert_eq!(exit_of(&runtime, &id).await.code, code, "{id:?}");
+    }
 }

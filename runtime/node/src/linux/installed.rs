@@ -127,6 +127,7 @@ async fn remove_from_runtime(data_dir: &Path) -> Result<Option<Installed>, Comma
         host_addresses: tokio::sync::watch::channel(Vec::new()).1,
         host_port_policy: std::sync::Arc::new(sampan_linux::NoClients),
         rotation: Rotation { max_bytes: u64::MAX, max_files: 1 },
+        journal: sampan_kubelet::paths::Paths::journal(&data_dir.join("kubelet")),
     };
     let cannot = || {
         format!(

@@ -97,6 +97,7 @@ mod tests {
             resources: sampan_cri::ContainerResources::default(),
             sub_paths: Vec::new(),
             persistent_mounts: Vec::new(),
+            synced_volumes: Vec::new(),
             memory_volumes: None,
             priority: 0,
             ports: vec![],

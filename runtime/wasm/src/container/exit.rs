@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use sampan_cri::ContainerExit;
+use sampan_cri::{ContainerExit, SYNC_FAILED};
 use wasmtime::{GcHeapOutOfMemory, Trap};
 use wasmtime_wasi::I32Exit;
 
@@ -32,6 +32,8 @@ pub(crate) enum Termination {
     Killed,
     /// It could not be started.
     CannotRun(String),
+    /// It exited with 0, but its volumes were not synced.
+    SyncFailed(String),
 }
 
 /// Classifies the result of a guest's call.
@@ -62,7 +64,10 @@ impl Termination {
     #[must_use]
     pub(crate) fn log_line(&self) -> Option<&str> {
         match self {
-            Self::Trap(_, text) | Self::OutOfMemory(text) | Self::CannotRun(text) => Some(text),
+            Self::Trap(_, text)
+            | Self::OutOfMemory(text)
+            | Self::CannotRun(text)
+            | Self::SyncFailed(text) => Some(text),
             _ => None,
         }
     }
@@ -84,6 +89,7 @@ impl Termination {
             Self::Stopped => (TERMINATED, "Error", String::new()),
             Self::Killed => (KILLED, "Error", String::new()),
             Self::CannotRun(text) => (128, "StartError", shorten(text)),
+            Self::SyncFailed(text) => (SYNC_FAILED, "Error", shorten(text)),
         };
         ContainerExit { code, reason: reason.to_owned(), message, started_at, finished_at }
     }

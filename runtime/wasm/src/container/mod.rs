@@ -365,7 +365,21 @@ impl Container {
         Ok(client.clone())
     }
 
-    /// The first step of its end: says why in its log, and closes that.
+    /// The first step of its end: a success counts only once its volumes are synced. A kill ends the wait for that.
+    pub(crate) async fn sync_volumes(&self, ended: Termination) -> Termination {
+        if ended != Termination::Code(0) || self.config.synced_volumes.is_empty() {
+            return ended;
+        }
+        let volumes = self.config.synced_volumes.clone();
+        let synced = Owner::NODE.poll(self.threads.run(move || sampan_archive::sync_volumes(&volumes)));
+        match self.kill.run_until_cancelled(synced).await {
+            Some(Ok(())) => ended,
+            Some(Err(error)) => Termination::SyncFailed(error.to_string()),
+            None => Termination::SyncFailed(sampan_cri::SYNC_ABANDONED.to_owned()),
+        }
+    }
+
+    /// The second step of its end: says why in its log, and closes that.
     pub(crate) async fn close_log(&self, ended: &Termination) {
         if self.account.peak() >= LARGE_PEAK {
             // The allocator would keep the pages for a while, and the container's next run would add to them.

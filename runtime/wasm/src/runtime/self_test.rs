@@ -116,6 +116,7 @@ fn container(image_id: String) -> ContainerConfig {
         resources: Default::default(),
         sub_paths: Vec::new(),
         persistent_mounts: Vec::new(),
+        synced_volumes: Vec::new(),
         memory_volumes: None,
         priority: 0,
         ports: Vec::new(),

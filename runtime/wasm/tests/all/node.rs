@@ -262,6 +262,7 @@ pub(crate) fn container(image_id: &str) -> ContainerConfig {
         resources: ContainerResources::default(),
         sub_paths: Vec::new(),
         persistent_mounts: Vec::new(),
+        synced_volumes: Vec::new(),
         memory_volumes: None,
         priority: 0,
         ports: vec![],

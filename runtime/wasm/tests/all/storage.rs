@@ -230,3 +230,25 @@ async fn guests_that_wait_for_silent_pipes_take_no_threads_and_can_be_stopped() 
         }
     }
 }
+
+#[tokio::test]
+async fn a_success_counts_only_if_the_volumes_are_synced() {
+    let node = Node::new();
+    let pod = node.pod("127.42.63.91").await;
+    let toolbox = node.guest("toolbox.wasm");
+    let volume = tempfile::tempdir().unwrap();
+    let run = async |script: &str, synced: &Path| {
+        let config = ContainerConfig {
+            command: ["sh", "-c", script].map(str::to_owned).to_vec(),
+            synced_volumes: vec![synced.to_owned()],
+            ..with_volume(&toolbox, volume.path(), "")
+        };
+        pod.run(config).await.1
+    };
+    assert_eq!(run("echo done >/v/output", volume.path()).await.code, 0);
+    let unplugged = volume.path().join("unplugged");
+    let exit = run("true", &unplugged).await;
+    assert_eq!((exit.code, exit.reason.as_str()), (sampan_cri::SYNC_FAILED, "Error"));
+    assert!(exit.message.starts_with("failed to sync the volume"), "{}", exit.message);
+    assert_eq!(run("exit 3", &unplugged).await.code, 3);
+}
