@@ -441,3 +441,17 @@ fn remove(path: &Path) -> io::Result<()> {
         _ => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_root_that_is_not_utf8_keeps_its_bytes() {
+        let options = vec![OsStr::from_bytes(b"--root=/m\xe4rz").to_owned()];
+        let mut args =
+            InstallArgs { root: None, no_start: false, user: None, role: ServiceRole::Server, options };
+        take_own_options(&mut args).unwrap();
+        assert_eq!(args.root.unwrap().as_os_str().as_bytes(), b"/m\xe4rz");
+    }
+}
