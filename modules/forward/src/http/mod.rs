@@ -15,6 +15,7 @@ pub use self::response::Response;
 pub use self::url::{Range, Url, encode};
 
 /// The value of the header `Authorization` for a login.
-pub fn basic(user: &str, password: &str) -> String {
-    format!("Basic {}", Base64::encode_string(format!("{user}:{password}").as_bytes()))
+pub fn basic(user: impl AsRef<[u8]>, password: impl AsRef<[u8]>) -> String {
+    let login = [user.as_ref(), b":", password.as_ref()].concat();
+    format!("Basic {}", Base64::encode_string(&login))
 }

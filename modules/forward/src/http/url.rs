@@ -47,7 +47,7 @@ impl Url {
             return None;
         }
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        let decode = |text| percent_decode_str(text).decode_utf8_lossy();
+        let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
         Some(Self {
             is_secure,
             host: host.to_ascii_lowercase(),
@@ -55,7 +55,7 @@ impl Url {
             authority: authority.to_owned(),
             path: format!("/{}", utf8_percent_encode(path, IN_PATH)),
             query: utf8_percent_encode(query, IN_PATH).to_string(),
-            authorization: (!login.is_empty()).then(|| super::basic(&decode(user), &decode(password))),
+            authorization: (!login.is_empty()).then(|| super::basic(decode(user), decode(password))),
         })
     }
 
@@ -137,6 +137,8 @@ mod tests {
         assert_eq!(url.target("", ""), "/a%20b/?key=secret");
         assert_eq!(url.target("/write", "db=x"), "/a%20b/write?key=secret&db=x");
         assert_eq!(url.to_string(), "https://[::1]");
+        let latin = Url::parse("http://anna:p%E4ss@db").unwrap();
+        assert_eq!(latin.authorization.as_deref(), Some("Basic YW5uYTpw5HNz"));
         for text in ["db:8086", "udp://db:8089", "http://", "http://db:x", "http://a\r\nb"] {
             assert_eq!(Url::parse(text), None, "{text}");
         }
