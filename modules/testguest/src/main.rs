@@ -2,6 +2,7 @@
 //!
 //! An error is printed to standard error and ends the program with exit code 1.
 
+mod errands;
 mod files;
 mod load;
 mod net;
@@ -73,6 +74,8 @@ fn run(words: &[&str]) -> Outcome {
         ["udp-echo", address] => net::udp_echo(address, usize::MAX),
         ["udp-echo", address, datagrams] => net::udp_echo(address, datagrams.parse()?),
         ["udp-send", address, ref text @ ..] => net::udp_send(address, &text.join(" ")),
+        // Calls whose outcomes are compared with Linux'.
+        ["errands", ref errands @ ..] => errands::run(errands),
         _ => Err("no such subcommand, or not with these arguments".into()),
     }
 }
