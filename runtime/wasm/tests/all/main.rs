@@ -15,6 +15,7 @@ mod conformance;
 mod cpu;
 mod data;
 mod devices;
+mod errands;
 mod exec;
 mod files;
 mod guests;
