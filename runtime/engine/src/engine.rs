@@ -29,6 +29,8 @@ const MAX_FRAMES: usize = 128;
 
 /// How much of a pooled stack stays in memory: what an ordinary request uses.
 const KEPT_STACK_BYTES: usize = 16 << 10;
+/// What a stack has for the host's frames, below the guest's deepest.
+const HOST_STACK_BYTES: usize = 1536 << 10;
 
 /// Which engine a module runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -47,8 +49,10 @@ pub enum EngineClass {
 pub fn config(class: EngineClass) -> Config {
     let layout = Layout::of_this_process();
     let mut config = config_with(class, layout.bounded_reservation());
+    // Compiled code depends on none of these.
+    let stack = layout.stack as usize;
+    config.max_wasm_stack(stack).async_stack_size(stack + HOST_STACK_BYTES);
     if layout.bounded.is_some() {
-        // Compiled code does not depend on this.
         config.memory_reservation_for_growth(layout.reservation_for_growth());
     }
     config

@@ -30,8 +30,13 @@ const MIN_KEPT: u64 = 48 << 10;
 const MAX_KEPT: u64 = 256 << 10;
 /// How many memories a handler may take: two in each of the two pools, and one for baseline code.
 const MEMORIES_PER_POOLED_HANDLER: u64 = 5;
-/// The address space of an instance besides its memory: its stack, and guard pages.
-const STACK: u64 = 3 * MIB;
+/// The least depth that a guest's stack can reach: wasmtime's default.
+const MIN_STACK: u64 = 512 << 10;
+/// That of a Linux program, and the greatest depth on any machine.
+const USUAL_STACK: u64 = 8 * MIB;
+const MAX_STACK: u64 = 64 * MIB;
+/// The address space of an instance besides its memory and its guest's stack: the host's frames, and guard pages.
+const OVERHEAD: u64 = 2 * MIB + 512 * 1024;
 /// The memory maps of the process without guests, of a handler's slots in both pools, and of a command.
 const OWN_MAPS: u64 = 2_000;
 const MAPS_PER_HANDLER: u64 = 20;
@@ -51,6 +56,8 @@ pub struct Layout {
     /// The bytes of an ended handler's memory that its slot in the pool keeps. No account has them, so all slots together
     /// keep only a small part of the machine's memory.
     pub kept_per_handler: u64,
+    /// The greatest depth of a guest's stack, in bytes. A running guest can take that much before its account notices.
+    pub stack: u64,
 }
 
 /// The address space of a linear memory, in bytes.
@@ -78,11 +85,13 @@ impl Layout {
     pub fn plan(address_space: u64, memory: u64, maps: u64) -> Self {
         let handlers = affordable_handlers(memory, maps);
         if address_space >= LARGE_ADDRESS_SPACE {
+            let stack = (memory / 16 / MIB * MIB).clamp(USUAL_STACK, MAX_STACK);
             // Each of the two pools has two memories for each handler.
-            let memories = (address_space - address_space / 16) / (4 * GIB + 64 * MIB + STACK);
+            let memories = (address_space - address_space / 16) / (4 * GIB + 64 * MIB + stack + OVERHEAD);
             return Self {
                 is_pooled: true,
                 kept_per_handler: affordable_kept(memory, handlers),
+                stack,
                 bounded: None,
                 handlers,
                 commands: (memories - 4 * handlers).min(MAX_COMMANDS),
@@ -122,10 +131,11 @@ impl Layout {
 
     /// Divides `usable` bytes among commands and at most so many handlers.
     fn within(usable: u64, bounded: Bounded, handlers: u64) -> Self {
-        let instances = usable / (bounded.reservation + STACK);
+        let stack = (bounded.reservation / 32).clamp(MIN_STACK, USUAL_STACK);
+        let instances = usable / (bounded.reservation + stack + OVERHEAD);
         let handlers = handlers.min(instances / 4).max(1);
         let commands = instances.saturating_sub(handlers).min(MAX_COMMANDS);
-        Self { bounded: Some(bounded), handlers, commands, is_pooled: false, kept_per_handler: 0 }
+        Self { bounded: Some(bounded), handlers, commands, is_pooled: false, kept_per_handler: 0, stack }
     }
 
     /// The size up to which a memory can grow in place.
@@ -176,7 +186,8 @@ mod tests {
         {
             let layout = Layout::plan_32_bits(address_space, GIB, 65_530);
             assert_eq!((layout.handlers, layout.commands), (handlers, commands));
-            let overhead = layout.reservation().max(layout.reservation_for_growth()) + STACK;
+            let overhead =
+                layout.reservation().max(layout.reservation_for_growth()) + layout.stack + OVERHEAD;
             assert!(layout.memory() + (handlers + commands) * overhead <= address_space / 4 * 3);
         }
     }
@@ -186,8 +197,8 @@ mod tests {
         for (address_space, memory, reservation, handlers, commands) in [
             (1 << 47, 24 * GIB, u64::MAX, 1_000, 25_000),
             (1 << 47, 64 * MIB, u64::MAX, 64, 25_000),
-            (512 * GIB, 4 * GIB, 256 * MIB, 440, 1_322),
-            (512 * GIB, 512 * MIB, 256 * MIB, 220, 662),
+            (512 * GIB, 4 * GIB, 256 * MIB, 428, 1_284),
+            (512 * GIB, 512 * MIB, 256 * MIB, 214, 642),
             (4 * GIB, 512 * MIB, 8 * MIB, 29, 87),
         ] {
             let layout = Layout::plan(address_space, memory, 65_530);
@@ -196,6 +207,19 @@ mod tests {
                 (layout.reservation(), layout.handlers, layout.commands),
                 (reservation, handlers, commands)
             );
+        }
+    }
+
+    #[test]
+    fn stacks_follow_the_machines_memory_and_its_address_space() {
+        for (address_space, memory, stack) in [
+            (1 << 47, 24 * GIB, 64 * MIB),
+            (1 << 47, 500 * MIB, 31 * MIB),
+            (1 << 47, 64 * MIB, 8 * MIB),
+            (512 * GIB, 4 * GIB, 8 * MIB),
+            (4 * GIB, 512 * MIB, MIB / 2),
+        ] {
+            assert_eq!(Layout::plan(address_space, memory, 65_530).stack, stack, "{address_space} {memory}");
         }
     }
 

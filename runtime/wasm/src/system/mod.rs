@@ -36,6 +36,8 @@ pub(crate) struct I2cMessage {
 sampan_util::by_system! {
     /// Lowers the priority of the calling thread, and of no other that exists.
     pub(crate) fn lower_thread_priority() -> io::Result<()>;
+    /// Whether the page with this address is in memory.
+    pub(crate) fn is_resident(address: usize) -> bool;
     /// The directory that lists this process's descriptors.
     pub(crate) fn descriptor_directory() -> &'static Path;
     /// Whether a directory is on a file system in memory.

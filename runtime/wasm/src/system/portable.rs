@@ -32,6 +32,15 @@ pub(super) fn lower_thread_priority() -> io::Result<()> {
     }
 }
 
+#[allow(unsafe_code, reason = "rustix lacks this call")]
+pub(super) fn is_resident(address: usize) -> bool {
+    let page = std::ptr::without_provenance_mut(address & !(rustix::param::page_size() - 1));
+    let mut state = 0;
+    // SAFETY: the kernel checks the address, reads no memory there, and writes one byte for the one page.
+    let result = unsafe { libc::mincore(page, 1, &raw mut state) };
+    result == 0 && state & 1 != 0
+}
+
 pub(super) fn descriptor_directory() -> &'static Path {
     Path::new("/dev/fd")
 }

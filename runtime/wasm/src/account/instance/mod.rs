@@ -5,16 +5,18 @@
 //! for the other instances of its container, and only ends the container if it does not fit alone.
 
 mod descriptors;
+mod stack;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sampan_resources::Lease;
 use wasmtime::component::ResourceTable;
-use wasmtime::{CallHook, ResourceLimiterAsync, Store, StoreContextMut};
+use wasmtime::{CallHook, ResourceLimiterAsync, Store, StoreContextMut, Trap};
 
 pub(crate) use self::descriptors::reserve_descriptor;
 use self::descriptors::{Descriptors, census};
+use self::stack::{PROBE_STEP, Stack};
 use super::node::ReclaimOutcome;
 use super::{Account, OutOfMemory, Overloaded, Priority, Shortage, Usage};
 
@@ -22,8 +24,6 @@ use super::{Account, OutOfMemory, Overloaded, Priority, Shortage, Usage};
 const TABLE_ELEMENT_BYTES: u64 = 16;
 /// What an instance takes besides its memories, its tables and the depth of its stack: page tables, the host's frames.
 const BASE_BYTES: u64 = 48 << 10;
-/// The deepest stack that wasmtime allows a guest.
-const MAX_STACK_BYTES: usize = 512 << 10;
 /// Changes of the heap and of the stack's depth are recorded in steps of so many bytes.
 const ACCOUNTING_STEP_BYTES: u64 = 16 << 10;
 /// The host calls between two checks of volumes in memory, for new and deleted files. Writes have their own check.
@@ -70,10 +70,7 @@ pub(crate) struct InstanceAccount {
     heap: u64,
     /// What it has taken since its pod is beyond its limit, or the node beyond its budget.
     overdrawn: u64,
-    /// The address at which the guest's stack begins.
-    stack_top: usize,
-    /// The greatest depth of that stack so far, in bytes.
-    stack_depth: u64,
+    stack: Stack,
     descriptors: Descriptors,
 }
 
@@ -149,8 +146,7 @@ impl InstanceAccount {
             pending: 0,
             heap: 0,
             overdrawn: 0,
-            stack_top: 0,
-            stack_depth: 0,
+            stack: Stack::new(account.node.layout.stack as usize),
         };
         instance.adjust(BASE_BYTES, 0);
         if account.files.is_some() {
@@ -345,20 +341,15 @@ impl InstanceAccount {
         Ok(())
     }
 
-    /// How much deeper than before the guest's stack is, seen from a host call at the address `here`.
+    /// Counts the guest's stack, seen from a host call at the address `here`. A deep stack overflows where memory ends, so
+    /// that endless recursion fails one request and not its container.
     #[inline]
-    fn stack_growth(&mut self, here: usize) -> u64 {
-        let depth = self.stack_top.wrapping_sub(here);
-        // Asynchronous tasks of a guest have several stacks; calls on others than the last one are not measured.
-        if depth > 2 * MAX_STACK_BYTES {
-            return 0;
+    fn check_stack(&mut self, here: usize) -> wasmtime::Result<()> {
+        match self.stack.growth(here) {
+            0 => Ok(()),
+            growth if self.stack.depth() <= PROBE_STEP => self.check(growth, 0),
+            growth => self.try_grow(growth, 0).map_err(|_| Trap::StackOverflow.into()),
         }
-        let growth = (depth as u64).saturating_sub(self.stack_depth);
-        if growth < ACCOUNTING_STEP_BYTES {
-            return 0;
-        }
-        self.stack_depth += growth;
-        growth
     }
 }
 
@@ -479,29 +470,23 @@ pub(crate) fn enforce<T: Accounted>(
         let on_stack = 0_u8;
         let here = std::ptr::from_ref(&on_stack).addr();
         match hook {
-            CallHook::ReturningFromHost => return after_host_call(&mut store, here),
-            CallHook::CallingWasm => {
-                let (instance, _) = store.data_mut().accounted();
-                // The host also calls the guest's allocator from within a host call, further down the same stack.
-                if instance.stack_top.wrapping_sub(here) > 2 * MAX_STACK_BYTES {
-                    instance.stack_top = here;
-                }
-            }
-            CallHook::CallingHost | CallHook::ReturningFromWasm => {}
+            CallHook::ReturningFromHost => return after_host_call(&mut store),
+            CallHook::CallingHost => return store.data_mut().accounted().0.check_stack(here),
+            CallHook::CallingWasm => store.data_mut().accounted().0.stack.enter(here),
+            CallHook::ReturningFromWasm => {}
         }
         Ok(())
     });
 }
 
 #[inline]
-fn after_host_call<T: Accounted>(store: &mut StoreContextMut<'_, T>, here: usize) -> wasmtime::Result<()> {
+fn after_host_call<T: Accounted>(store: &mut StoreContextMut<'_, T>) -> wasmtime::Result<()> {
     if store.data_mut().accounted().0.descriptors.is_census_due() {
         census(store);
         store.data_mut().accounted().0.check_files()?;
     }
     let (instance, _) = store.data_mut().accounted();
     let (added, removed) = instance.descriptors.buffer_change();
-    let added = added + instance.stack_growth(here);
     if added + removed == 0 && instance.account.heap.bytes().abs_diff(instance.heap) < ACCOUNTING_STEP_BYTES {
         return Ok(());
     }

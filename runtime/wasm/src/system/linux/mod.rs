@@ -17,6 +17,7 @@ pub(super) use self::devices::{
     get_line, is_plain_i2c, is_unacknowledged, request_line, set_line, transfer_i2c,
 };
 use super::Medium;
+pub(super) use super::portable::is_resident;
 
 /// On Linux, each thread has a nice value of its own.
 pub(super) fn lower_thread_priority() -> io::Result<()> {
