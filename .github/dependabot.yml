@@ -8,7 +8,7 @@ updates:
     groups:
       # These must have the versions that wasmtime itself uses. A crate belongs to the first group that matches it.
       wasmtime:
-        patterns: ["wasmtime*", "cranelift-*", "wiggle*", "wasmparser", "wit-component", "cap-primitives"]
+        patterns: ["wasmtime*", "cranelift-*", "wiggle*", "wasmparser", "wit-component"]
       # kube is built for one version of k8s-openapi.
       kubernetes:
         patterns: ["kube", "kube-*", "k8s-*"]

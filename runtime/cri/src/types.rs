@@ -177,7 +177,11 @@ pub struct ContainerConfig {
     pub working_dir: Option<String>,
     /// Its mounts.
     pub mounts: Vec<Mount>,
-    /// The host paths among these that are a `subPath` of a volume which containers write. They had no links when they were
+    /// The paths in the container of those mounts whose files the node has not created: paths of the host, and
+    /// PersistentVolumes that it has not provisioned.
+    #[serde(default)]
+    pub host_mounts: Vec<String>,
+    /// The host paths among the mounts that are a `subPath` of a volume which containers write. They had no links when they were
     /// checked, so a link in one may lead out of its volume.
     #[serde(default)]
     pub sub_paths: Vec<PathBuf>,

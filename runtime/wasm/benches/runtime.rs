@@ -105,6 +105,7 @@ impl Bench {
             args: vec![],
             env: vec![],
             working_dir: None,
+            host_mounts: Vec::new(),
             mounts: vec![],
             devices: vec![],
             resources,

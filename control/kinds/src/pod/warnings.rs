@@ -13,12 +13,11 @@ use crate::validation::view::{is_set, list, map, member, non_zero, opt_text, par
 use crate::validation::volumes::source_names;
 
 const NO_EFFECT: &str = "has no effect for WebAssembly containers";
-const NO_OWNERS: &str = "has no effect for WebAssembly containers' files, which have no owners";
 const FEW_MEDIA: &str = "WebAssembly containers can use only Memory and the default";
 
 /// Whether a warning of this list holds for WebAssembly containers alone.
 pub fn is_for_webassembly(warning: &str) -> bool {
-    [NO_EFFECT, NO_OWNERS, FEW_MEDIA].iter().any(|cause| warning.ends_with(cause))
+    [NO_EFFECT, FEW_MEDIA].iter().any(|cause| warning.ends_with(cause))
 }
 
 /// When a field counts as used.
@@ -70,11 +69,7 @@ const POD: &[Row] = &[
         UsageCondition::OtherThan("linux"),
         "no node of this cluster runs that operating system",
     ),
-    Row(&["securityContext", "runAsUser"], UsageCondition::Present, NO_OWNERS),
-    Row(&["securityContext", "runAsGroup"], UsageCondition::Present, NO_OWNERS),
-    Row(&["securityContext", "fsGroup"], UsageCondition::Present, NO_OWNERS),
     Row(&["securityContext", "fsGroupChangePolicy"], UsageCondition::Present, NO_EFFECT),
-    Row(&["securityContext", "supplementalGroups"], UsageCondition::Filled, NO_OWNERS),
     Row(&["securityContext", "supplementalGroupsPolicy"], UsageCondition::Present, NO_EFFECT),
     Row(&["securityContext", "seLinuxOptions"], UsageCondition::Present, NO_EFFECT),
     Row(&["securityContext", "seLinuxChangePolicy"], UsageCondition::Present, NO_EFFECT),
@@ -100,8 +95,6 @@ const CONTAINER: &[Row] = &[
     Row(&["securityContext", "privileged"], UsageCondition::True, NO_EFFECT),
     Row(&["securityContext", "allowPrivilegeEscalation"], UsageCondition::True, NO_EFFECT),
     Row(&["securityContext", "capabilities", "add"], UsageCondition::Filled, NO_EFFECT),
-    Row(&["securityContext", "runAsUser"], UsageCondition::Present, NO_OWNERS),
-    Row(&["securityContext", "runAsGroup"], UsageCondition::Present, NO_OWNERS),
     Row(&["securityContext", "procMount"], UsageCondition::OtherThan("Default"), NO_EFFECT),
     Row(&["securityContext", "seLinuxOptions"], UsageCondition::Present, NO_EFFECT),
     Row(&["securityContext", "seccompProfile"], UsageCondition::Present, NO_EFFECT),
@@ -267,10 +260,6 @@ mod tests {
         for (spec, expected) in [
             (json!({"hostPID": true}), "spec.hostPID: has no effect for WebAssembly containers"),
             (json!({"hostUsers": false}), "spec.hostUsers: has no effect for WebAssembly containers"),
-            (
-                json!({"securityContext": {"fsGroup": 0}}),
-                "spec.securityContext.fsGroup: has no effect for WebAssembly containers' files, which have no owners",
-            ),
             (
                 json!({"dnsConfig": {"options": [{"name": "ndots"}, {"name": "rotate"}]}}),
                 "spec.dnsConfig.options[1]: has no effect for WebAssembly containers",

@@ -53,6 +53,7 @@ impl Subject for Fake {
             args: vec![],
             env: vec![],
             working_dir: None,
+            host_mounts: Vec::new(),
             mounts: vec![],
             devices: vec![],
             resources: ContainerResources::default(),

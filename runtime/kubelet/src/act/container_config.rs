@@ -113,6 +113,7 @@ pub async fn build(
         command: built.command,
         args: built.args,
         env: built.env,
+        host_mounts: host_mounts(context, request),
         working_dir: container.working_dir.clone().filter(|directory| !directory.is_empty()),
         sub_paths: sub_paths(request, &mounts),
         persistent_mounts: persistent_mounts(request),
@@ -174,10 +175,13 @@ fn relabelled(
     if image.handler == mixed::WASM {
         return BTreeSet::new();
     }
-    let claims = context.volumes.claims().of_pod(spec::uid(request.pod));
-    let provisioned: Vec<String> =
-        claims.into_iter().filter(|(_, place)| place.is_provisioned).map(|(volume, _)| volume).collect();
-    linux::relabelled(request.pod, request.container, mounts, &provisioned)
+    linux::relabelled(request.pod, request.container, mounts, &provisioned(context, request.pod))
+}
+
+/// The names of a pod's volumes that the node has provisioned for claims.
+fn provisioned(context: &Context, pod: &Pod) -> Vec<String> {
+    let claims = context.volumes.claims().of_pod(spec::uid(pod));
+    claims.into_iter().filter(|(_, place)| place.is_provisioned).map(|(volume, _)| volume).collect()
 }
 
 /// The pod's `emptyDir` volumes that really are in memory, if one of `mounts` can write to them.
@@ -221,13 +225,23 @@ fn sub_paths(request: Request<'_>, mounts: &[Mount]) -> Vec<PathBuf> {
 
 /// See [`ContainerConfig::persistent_mounts`].
 fn persistent_mounts(request: Request<'_>) -> Vec<String> {
+    persistent(request).map(|mount| absolute(&mount.mount_path)).collect()
+}
+
+/// See [`ContainerConfig::host_mounts`].
+fn host_mounts(context: &Context, request: Request<'_>) -> Vec<String> {
+    let provisioned = provisioned(context, request.pod);
+    let foreign = persistent(request).filter(|mount| !provisioned.contains(&mount.name));
+    foreign.map(|mount| absolute(&mount.mount_path)).collect()
+}
+
+/// The container's mounts of claims and of paths of the host.
+fn persistent(request: Request<'_>) -> impl Iterator<Item = &VolumeMount> {
     let volumes = spec::spec(request.pod).and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
-    let is_persistent = |mount: &&VolumeMount| {
+    request.container.volume_mounts.iter().flatten().filter(move |mount| {
         let volume = volumes.iter().find(|volume| volume.name == mount.name);
         volume.is_some_and(|volume| volume.persistent_volume_claim.is_some() || volume.host_path.is_some())
-    };
-    let mounts = request.container.volume_mounts.iter().flatten();
-    mounts.filter(is_persistent).map(|mount| absolute(&mount.mount_path)).collect()
+    })
 }
 
 fn volume<'a>(request: Request<'a>, name: &str) -> Result<&'a Mounted, ConfigError> {

@@ -19,10 +19,10 @@ pub async fn set_up(context: &Context, pod: &Pod, addresses: &[IpAddr]) -> Outco
         let node = context.node.read();
         NodeLabels { name: node.name.clone(), labels: node.labels.clone() }
     };
-    // WebAssembly programs have no groups.
     let security = spec::spec(pod).and_then(|spec| spec.security_context.as_ref());
     let group = security.and_then(|security| security.fs_group).and_then(|group| u32::try_from(group).ok());
-    let group = group.filter(|_| context.config.images.has_linux());
+    // A node without root cannot give files to a group, and they count as those of its WebAssembly containers anyway.
+    let group = group.filter(|_| context.config.images.has_linux() || rustix::process::geteuid().is_root());
     let images = images(context, pod).await;
     let outcome = context.volumes.set_up(pod, &context.pod_addresses(addresses), &node, images, group).await;
     for warning in &outcome.warnings {

@@ -33,6 +33,7 @@ pub(crate) fn container(image_id: &str, attempt: u32, command: &[&str]) -> Conta
         args: vec![],
         env: vec![("OWN".into(), "1".into())],
         working_dir: None,
+        host_mounts: Vec::new(),
         mounts: vec![],
         devices: vec![],
         resources: ContainerResources::default(),

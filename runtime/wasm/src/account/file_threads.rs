@@ -27,8 +27,6 @@ const KEEP_ALIVE: Duration = Duration::from_millis(250);
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// A workload gets no further container while its ended ones have left so many blocked threads.
 const MAX_BLOCKED: usize = 2 * MAX_THREADS;
-/// After so many of wasmtime's calls, a thread is asked for its CPU time.
-const CALLS_PER_CHARGE: usize = 16;
 
 /// See the module's description. Clones share the threads.
 #[derive(Clone)]
@@ -44,8 +42,6 @@ struct Pool {
     abandoned_calls: watch::Sender<usize>,
     threads: Arc<AtomicUsize>,
     cpu: Arc<OnceLock<Arc<CpuAccount>>>,
-    /// The number of wasmtime's calls so far.
-    entered_calls: AtomicUsize,
 }
 
 /// Charges what the calling thread has used since it last did so.
@@ -90,14 +86,7 @@ impl FileThreads {
             .build()?;
         let handle = runtime.handle().clone();
         let abandoned_calls = watch::Sender::new(0);
-        Ok(Self(Arc::new(Pool {
-            runtime: Some(runtime),
-            handle,
-            abandoned_calls,
-            threads,
-            cpu,
-            entered_calls: AtomicUsize::new(0),
-        })))
+        Ok(Self(Arc::new(Pool { runtime: Some(runtime), handle, abandoned_calls, threads, cpu })))
     }
 
     /// Charges this account for the threads' CPU time from now on.
@@ -148,25 +137,6 @@ impl FileThreads {
             charge_thread(&pool.cpu);
             drop(pool);
         });
-    }
-
-    /// Runs one of wasmtime's calls on files, which use the blocking pool of the current runtime. The call must use no
-    /// timers, sockets or tasks: this runtime drives none.
-    pub(crate) async fn enter<F: Future>(&self, call: F) -> F::Output {
-        let pending = self.admit().await;
-        let mut call = std::pin::pin!(call);
-        let output = std::future::poll_fn(|cx| {
-            let _current = self.0.handle.enter();
-            call.as_mut().poll(cx)
-        })
-        .await;
-        pending.complete();
-        // wasmtime's work does not pass `spawn`, and a thread can only read its own clock.
-        let calls = self.0.entered_calls.fetch_add(1, Relaxed).wrapping_add(1);
-        if calls.is_multiple_of(CALLS_PER_CHARGE) {
-            self.spawn(Box::new(|| {}));
-        }
-        output
     }
 
     /// Waits until the queue has few abandoned calls.
@@ -279,17 +249,17 @@ mod tests {
         pool.run(work).await.unwrap();
         let heap = crate::account::heap::Heap::new();
         heap.owner().poll(pool.run(work)).await.unwrap();
-        pool.enter(async { tokio::task::spawn_blocking(work).await }).await.unwrap().unwrap();
         until_threads(&pool, 0).await;
-        assert!((40_000_000..60_000_000).contains(&cpu.used()), "{}", cpu.used());
+        assert!((20_000_000..40_000_000).contains(&cpu.used()), "{}", cpu.used());
     }
 
     #[tokio::test]
     async fn calls_that_are_not_polled_keep_no_other_call_waiting() {
         let pool = FileThreads::new().unwrap();
-        let mut suspended: Vec<_> =
-            (0..2 * MAX_THREADS).map(|_| Box::pin(pool.enter(std::future::pending::<()>()))).collect();
-        assert!(suspended.iter_mut().all(|call| call.as_mut().now_or_never().is_none()));
+        let mut suspended: Vec<_> = (0..2 * MAX_THREADS).map(|_| Box::pin(pool.run(|| Ok(())))).collect();
+        for call in &mut suspended {
+            drop(call.as_mut().now_or_never());
+        }
         assert_eq!(pool.run(|| Ok(1)).await.unwrap(), 1);
     }
 
@@ -308,8 +278,11 @@ mod tests {
             for count in 1..=100 {
                 let mount = mount.clone();
                 let (begin, begun) = oneshot::channel();
-                let block = move || drop((begin.send(()), mount.read()));
-                let mut call = Box::pin(pool.enter(async { tokio::task::spawn_blocking(block).await }));
+                let block = move || {
+                    drop((begin.send(()), mount.read()));
+                    Ok(())
+                };
+                let mut call = Box::pin(pool.run(block));
                 if count <= MAX_THREADS {
                     tokio::select! {
                         _ = &mut call => panic!("the call has returned"),

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use sampan_resources::{Budget, Consumer, Lease};
 use sampan_util::bounded;
 
 use super::base_name;
-use crate::fs::{MaterialisedFiles, Volume, inside};
+use crate::fs::{Tree, inside};
 
 /// The largest module that is read, in bytes.
 const MAX_MODULE_SIZE: u64 = 256 << 20;
@@ -48,24 +49,16 @@ fn read_module(file: &File) -> io::Result<Bytes> {
     Ok(Bytes::from_owner(LeasedModule(bytes, lease)))
 }
 
-/// Reads the program at a path of the container; `None`: there is no such file. Links out of a volume
-/// are not followed.
+/// Reads the program at an absolute path of the container; `None`: there is no such file.
 ///
 /// # Errors
 /// When the file is no program or cannot be read.
-pub(crate) fn read(
-    files: &MaterialisedFiles,
-    volumes: &[Arc<Volume>],
-    working_dir: &str,
-    path: &str,
-) -> io::Result<Option<Executable>> {
-    let path = absolute(working_dir, path);
-    let (mount, below) = inside::mount(files, volumes, path.as_ref())?;
-    let Some(file) = inside::entry(&mount, below)? else { return Ok(None) };
+pub(crate) fn read(tree: &Arc<Tree>, path: &Path) -> io::Result<Option<Executable>> {
+    let Some(file) = inside::entry(&tree.open_root()?, path)? else { return Ok(None) };
     if !file.metadata()?.is_file() {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, "permission denied"));
     }
-    let bytes = bounded::read_to_end((&file).take(FIRST_LINE as u64), FIRST_LINE as u64)?;
+    let bytes = bounded::read_to_end((&*file).take(FIRST_LINE as u64), FIRST_LINE as u64)?;
     if bytes.starts_with(MODULE) {
         return Ok(Some(Executable::Module(read_module(&file)?)));
     }
@@ -73,20 +66,6 @@ pub(crate) fn read(
         Some(command) => Ok(Some(Executable::Script(command))),
         None => Err(io::Error::new(io::ErrorKind::InvalidData, "exec format error")),
     }
-}
-
-/// The absolute path without `.` and `..`, by which its volume is found.
-fn absolute(working_dir: &str, path: &str) -> String {
-    let full = if path.starts_with('/') { path.to_owned() } else { format!("{working_dir}/{path}") };
-    let mut parts: Vec<&str> = Vec::new();
-    for part in full.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
 }
 
 /// The interpreter after `#!` and at most one argument. For `env NAME` it is `NAME`.
@@ -107,21 +86,8 @@ fn interpreter(bytes: &[u8]) -> Option<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
-    use crate::fs::{Preopen, Volumes};
-
-    fn preopen(guest: &str, host: &Path) -> Preopen {
-        Preopen { host: host.to_owned(), guest: guest.to_owned(), read_only: true }
-    }
-
-    #[test]
-    fn paths_begin_in_the_working_directory() {
-        assert_eq!(absolute("/data", "./a/../x"), "/data/x");
-        assert_eq!(absolute("/data", "/bin/x"), "/bin/x");
-        assert_eq!(absolute("/", "../../tmp/x"), "/tmp/x");
-    }
+    use crate::fs::Volumes;
 
     #[test]
     fn scripts_name_their_interpreter() {
@@ -148,15 +114,12 @@ mod tests {
         std::fs::write(node.path().join("secret"), &module).unwrap();
         std::os::unix::fs::symlink("module", volume.join("inside")).unwrap();
         std::os::unix::fs::symlink("../secret", volume.join("outside")).unwrap();
-        let mut files = MaterialisedFiles::default();
-        files.preopens = vec![preopen("/", node.path()), preopen("/v", &volume)];
-        let volumes = Arc::<Volumes>::default().mount_all_for_test(&files);
-        let read = |path: &str| read(&files, &volumes, "/", path);
-        assert_eq!(read("/v/module").unwrap(), Some(Executable::Module(module.clone().into())));
-        assert_eq!(read("/v/inside").unwrap(), Some(Executable::Module(module.into())));
-        assert_eq!(read("/v/none").unwrap(), None);
-        assert_eq!(read("/else").unwrap(), None);
-        assert_eq!(read("/v/text").unwrap_err().to_string(), "exec format error");
-        assert!(read("/v/outside").is_err());
+        let tree = Arc::<Volumes>::default().tree_for_test(&volume);
+        let read = |path: &str| read(&tree, path.as_ref());
+        assert_eq!(read("/module").unwrap(), Some(Executable::Module(module.clone().into())));
+        assert_eq!(read("/inside").unwrap(), Some(Executable::Module(module.into())));
+        assert_eq!(read("/none").unwrap(), None);
+        assert_eq!(read("/text").unwrap_err().to_string(), "exec format error");
+        assert_eq!(read("/outside").unwrap(), None);
     }
 }

@@ -92,6 +92,7 @@ mod tests {
             args: own(args),
             env: vec![],
             working_dir: None,
+            host_mounts: Vec::new(),
             mounts: vec![],
             devices: vec![],
             resources: sampan_cri::ContainerResources::default(),

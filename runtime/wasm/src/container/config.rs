@@ -55,7 +55,7 @@ impl<'a> Sources<'a> {
             let of_spin = name.strip_prefix(SPIN_VARIABLE).or_else(|| name.strip_prefix(SPIN_TEMPLATE));
             Ok(of_spin.map_or_else(|| name.clone(), str::to_ascii_lowercase))
         });
-        let files = self.directory.as_deref().map(inside::names).transpose()?;
+        let files = self.directory.as_ref().map(inside::names).transpose()?;
         let mut all = BTreeMap::new();
         let mut bytes = 0;
         for key in variables.chain(files.into_iter().flatten()) {

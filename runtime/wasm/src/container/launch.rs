@@ -1,6 +1,5 @@
 //! The data that a container's instances are started with: built for the first instance, then shared.
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use super::commands::MAIN;
 use super::grants::Grants;
 use super::state_directory::{self, StateKind};
 use crate::account::FileThreads;
-use crate::fs::{Handle, MaterialisedFiles, Volume, inside};
+use crate::fs::{Handle, Tree, inside};
 
 /// Arguments, environment and files of a container.
 pub(crate) struct Launch {
@@ -22,10 +21,8 @@ pub(crate) struct Launch {
     arguments: Vec<String>,
     environment: Arc<[(String, String)]>,
     working_dir: String,
-    /// The container's files on disk.
-    pub files: MaterialisedFiles,
-    /// One for each of its preopened directories.
-    pub volumes: Arc<[Arc<Volume>]>,
+    /// The container's files.
+    pub tree: Arc<Tree>,
     /// The threads for its blocking calls.
     pub threads: FileThreads,
     /// What a component of a Spin application may use; `None` for other programs, which may use everything.
@@ -50,8 +47,7 @@ impl Launch {
         config: &ContainerConfig,
         image: &ImageConfig,
         hostname: &str,
-        files: MaterialisedFiles,
-        volumes: Arc<[Arc<Volume>]>,
+        tree: Arc<Tree>,
         threads: FileThreads,
     ) -> Self {
         let image = defaults(image);
@@ -67,8 +63,7 @@ impl Launch {
             arguments: arguments(config, image),
             environment: environment.into(),
             working_dir,
-            files,
-            volumes,
+            tree,
             threads,
             grants: None,
         }
@@ -85,8 +80,7 @@ impl Launch {
             arguments,
             environment: environment.into(),
             working_dir: self.working_dir.clone(),
-            files: self.files.clone(),
-            volumes: self.volumes.clone(),
+            tree: self.tree.clone(),
             threads: self.threads.clone(),
             grants: None,
         }
@@ -125,7 +119,7 @@ impl Launch {
 
     /// How many descriptors a WASI context opens.
     pub(crate) fn descriptors(&self) -> u64 {
-        self.files.preopens.len() as u64
+        self.tree.preopen_count() as u64
     }
 
     /// Runs blocking work on its files.
@@ -139,34 +133,20 @@ impl Launch {
 
     /// See [`inside::directory`].
     pub(crate) fn directory(&self, path: &Path) -> io::Result<Option<Handle>> {
-        inside::directory(&self.files, &self.volumes, path)
-    }
-
-    /// See [`inside::keep`].
-    pub(crate) fn keep(&self, directory: &Path, file: File) -> io::Result<Arc<Handle>> {
-        inside::keep(&self.files, &self.volumes, directory, file)
+        inside::directory(&self.tree, path)
     }
 
     /// See [`inside::writable_directory`].
     pub(crate) fn writable_directory(&self, path: &Path) -> io::Result<Handle> {
-        inside::writable_directory(&self.files, &self.volumes, path)
+        inside::writable_directory(&self.tree, path)
     }
 
-    /// Opens its preopened directories, in their order.
-    ///
-    /// # Errors
-    /// When one cannot be opened.
-    pub(crate) async fn open_directories(self: &Arc<Self>) -> io::Result<Vec<Arc<Handle>>> {
-        let open = |launch: &Self| {
-            let mounts = launch.files.preopens.iter().zip(launch.volumes.iter());
-            mounts
-                .map(|(preopen, volume)| Ok(Arc::new(Handle::of_mount(volume, preopen.open()?.into()))))
-                .collect()
-        };
+    /// See [`Tree::open_preopens`].
+    pub(crate) async fn open_preopens(self: &Arc<Self>) -> io::Result<Vec<(String, Handle)>> {
         // Waiting for a thread would take a good part of a request's time.
-        if self.volumes.iter().all(|volume| volume.is_local()) {
-            return open(self);
+        if self.tree.volumes().all(|(_, volume)| volume.is_local()) {
+            return self.tree.open_preopens();
         }
-        Box::pin(self.blocking(open)).await
+        Box::pin(self.blocking(|launch| launch.tree.open_preopens())).await
     }
 }

@@ -36,8 +36,8 @@ use self::launch::defaults;
 use self::profile::Profiler;
 use self::requests::Requests;
 use crate::account::heap::Owner;
-use crate::account::{Account, FileThreads, Writer};
-use crate::fs::{self, Layout, NameFiles, OwnFiles, Plan, Scratch, Volumes};
+use crate::account::{Account, FileThreads};
+use crate::fs::{self, Contents, Layout, Mounter, NameFiles, OwnFiles, Plan, Scratch, User, Volumes};
 use crate::logs::{Log, Source};
 use crate::net::PodNet;
 use crate::net::exchanges::Exchanges;
@@ -184,7 +184,11 @@ impl Container {
     #[must_use]
     pub(crate) fn streams(&self, stdin: Stdin) -> Stdio {
         let output = |source| ContainerStream::new(&self.log, &self.sessions, source, self.config.tty);
-        Stdio { stdin, stdout: Box::new(output(Source::Stdout)), stderr: Box::new(output(Source::Stderr)) }
+        Stdio {
+            stdin: Arc::new(stdin),
+            stdout: Arc::new(output(Source::Stdout)),
+            stderr: Arc::new(output(Source::Stderr)),
+        }
     }
 
     /// Its state.
@@ -295,30 +299,27 @@ impl Container {
     }
 
     async fn prepare(&self, image: &ImageConfig, own: OwnFiles) -> io::Result<Arc<Launch>> {
-        let working_dir = command_line::working_directory(&self.config, defaults(image));
         let plan = self.plan.clone();
-        let name_files = self.name_files.clone();
-        let is_toolbox = self.is_toolbox;
-        let archive = image.files.clone();
-        let volumes = self.volumes.clone();
-        let threads = self.threads.clone();
+        let contents = Contents {
+            image: image.files.clone(),
+            working_dir: command_line::working_directory(&self.config, defaults(image)),
+            name_files: self.name_files.clone(),
+            is_furnished: self.is_toolbox,
+        };
+        let mounter = Mounter {
+            node: self.volumes.clone(),
+            own,
+            user: Arc::new(User::of(&self.config.linux)),
+            threads: self.threads.clone(),
+            writer: self.account.clone(),
+        };
         let materialising = self.materialising.clone();
-        let writer: Arc<dyn Writer> = self.account.clone();
-        let files = self.threads.run(move || {
+        let tree = self.threads.run(move || {
             let _alone = materialising.lock();
-            let mut files = fs::materialise(&plan, &working_dir, &own.directory, archive.as_deref())?;
-            name_files.write(&plan, &mut files, &own)?;
-            if is_toolbox {
-                fs::furnish(&files, &own.directory);
-            }
-            if let Some(scratch) = &own.scratch {
-                scratch.mark_complete();
-            }
-            volumes.mount(&files, &own, &threads, &writer).map(|volumes| (files, volumes))
+            fs::materialise(&plan, &contents, mounter).map(Arc::new)
         });
-        let (files, volumes) = Owner::NODE.poll(files).await?;
-        let threads = self.threads.clone();
-        let mut launch = Launch::new(&self.config, image, self.net.hostname(), files, volumes, threads);
+        let tree = Owner::NODE.poll(tree).await?;
+        let mut launch = Launch::new(&self.config, image, self.net.hostname(), tree, self.threads.clone());
         let Some(permissions) = image.permissions.clone() else { return Ok(Arc::new(launch)) };
         let log = self.log.clone();
         let granted = self.threads.run(move || {
@@ -350,8 +351,7 @@ impl Container {
             let certificates = Certificates::new(
                 variable,
                 launch.working_dir(),
-                launch.files.clone(),
-                launch.volumes.clone(),
+                launch.tree.clone(),
                 launch.threads.clone(),
             );
             Arc::new(Client::new(

@@ -3,41 +3,33 @@
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::sync::Arc;
 
-use cap_primitives::fs::FollowSymlinks;
-use rustix::fs::FileType;
-
-use super::handle::{FileKind, Handle, read_into_vec};
-use crate::system::{self, Medium};
+use super::handle::{Handle, read_into_vec};
+use super::walk::Lookup;
+use crate::system;
 
 /// The most bytes that are read or written on a guest's thread, which other guests wait for.
 const MAX_BYTES: usize = 256 << 10;
 
 impl Handle {
-    /// Whether an entry of this directory can be examined, and opened for reading, without blocking.
-    ///
-    /// # Errors
-    /// When the entry is known not to exist.
-    pub(crate) fn is_cached(&self, path: &Path, links: FollowSymlinks) -> io::Result<bool> {
-        if !self.is_local() || self.kind != FileKind::Directory {
-            return Ok(false);
+    /// Makes a call that resolves a path and changes nothing: on this thread if the kernel has all that it needs in memory,
+    /// and else on one of the container's.
+    pub(super) async fn look_up<T: Send + 'static>(
+        self: &Arc<Self>,
+        call: impl Fn(&Self, Lookup) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        crate::account::yield_if_due().await;
+        match call(self, Lookup::Cached) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            result => return result,
         }
-        // The path may lead to a mounted file, on a file system that can hang or in a volume whose size is being measured.
-        if self.volume.mounted_files.iter().any(|file| !file.source.is_local() || file.source.quota.is_some())
-        {
-            return Ok(false);
-        }
-        let medium = if self.volume.is_in_memory { Medium::Memory } else { Medium::Disk };
-        match system::cached_file_type(self, path, links, medium) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Err(error),
-            found => Ok(matches!(found, Ok(FileType::RegularFile | FileType::Directory | FileType::Symlink))),
-        }
+        self.run(move |directory| call(directory, Lookup::Blocking)).await
     }
 
     /// Whether so many bytes can be written without blocking. A quota may have to wait for its volume's measurement.
     pub(super) fn is_write_immediate(&self, bytes: usize) -> bool {
-        self.is_local() && self.volume.is_in_memory && self.quota.is_none() && bytes <= MAX_BYTES
+        self.is_local() && self.volume.is_in_memory && self.volume.quota.is_none() && bytes <= MAX_BYTES
     }
 
     /// Reads `most` bytes, or to the end of the file; `None` if that could block.
@@ -60,13 +52,13 @@ impl Handle {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use std::sync::Arc;
+    use std::path::Path;
 
     use futures::FutureExt as _;
-    use rustix::fs::{Advice, CWD, Mode};
+    use rustix::fs::{Advice, CWD, FileType, Mode};
 
     use super::super::handle::Position;
-    use super::super::{OpenFlags, Volumes};
+    use super::super::{LastLink, OpenFlags, Opened, Volumes};
     use super::*;
 
     fn mount(directory: &Path) -> Arc<Handle> {
@@ -77,6 +69,7 @@ mod tests {
     fn a_file_in_memory_is_opened_read_and_written_while_all_threads_are_blocked() {
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
         std::fs::write(directory.path().join("file"), "text").unwrap();
+        rustix::fs::mknodat(CWD, directory.path().join("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
         let root = mount(directory.path());
         let stall = Arc::new(parking_lot::Mutex::new(()));
         let _stalled = stall.lock();
@@ -86,11 +79,13 @@ mod tests {
                 Ok(())
             }));
         }
-        let open = |name: &str, flags| root.open_when_ready(name.to_owned(), flags).now_or_never();
-        let file = Arc::new(open("file", OpenFlags::default()).unwrap().unwrap());
+        let open = |name: &str, flags| root.open_when_ready(name.into(), flags).now_or_never();
+        let Some(Ok(Opened::File(file))) = open("file", OpenFlags::default()) else { panic!("not opened") };
+        let file = Arc::new(file);
         assert_eq!(file.read(1, 100).now_or_never().unwrap().unwrap(), b"ext");
         assert_eq!(open("absent", OpenFlags::default()).unwrap().err().unwrap().kind(), ErrorKind::NotFound);
         assert!(open("file", OpenFlags { write: true, ..OpenFlags::default() }).is_none());
+        assert!(open("pipe", OpenFlags::default()).is_none());
         assert!(file.read(0, MAX_BYTES + 1).now_or_never().is_none());
 
         let new = Arc::new(root.create_file("new").unwrap());
@@ -100,15 +95,9 @@ mod tests {
     }
 
     #[test]
-    fn pipes_devices_other_file_systems_and_paths_that_lead_outside_need_a_thread() {
-        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
-        rustix::fs::mknodat(CWD, directory.path().join("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
-        std::os::unix::fs::symlink("../absent", directory.path().join("link")).unwrap();
-        let own = ["pipe", "link", "../absent", "/absent"].map(|path| (directory.path(), path));
-        for (root, path) in own.into_iter().chain([("/dev".as_ref(), "null"), ("/".as_ref(), "proc/version")])
-        {
-            assert!(!mount(root).is_cached(path.as_ref(), FollowSymlinks::Yes).unwrap(), "{path}");
-        }
+    fn other_file_systems_need_a_thread() {
+        let found = mount("/".as_ref()).examine("proc/version".as_ref(), LastLink::Follow, Lookup::Cached);
+        assert_eq!(found.err().unwrap().kind(), ErrorKind::WouldBlock);
     }
 
     #[tokio::test]

@@ -2,15 +2,16 @@
 //! the node does not read them. Blocking.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 
+use rustix::fs::AtFlags;
+use rustix::io::Errno;
 use sampan_cri::{DnsConfig, SandboxConfig, hosts_file};
 use sampan_util::bounded;
 
-use super::materialise::create_mount_point;
+use super::materialise::{Builder, own_directory, write_new_file};
 use super::plan::Entry;
-use super::{MaterialisedFiles, OwnFiles, Plan, inside};
 
 /// The names and contents of the files.
 #[derive(Clone, Debug)]
@@ -27,38 +28,40 @@ impl NameFiles {
         ])
     }
 
+    #[cfg(test)]
+    pub(super) fn for_test() -> Self {
+        Self(["hostname", "hosts", "resolv.conf"].map(|name| (name, name.into())))
+    }
+
     /// Writes them before the container's first instance starts. They replace the image's files, but no mounted ones,
-    /// and are left out if `/etc` is in a volume. A directory that may pass to another container gets only mount points.
-    pub(crate) fn write(&self, plan: &Plan, files: &mut MaterialisedFiles, own: &OwnFiles) -> io::Result<()> {
-        let (mount, rest) = inside::locate(files, Path::new("/etc"))?;
-        let etc = mount.host.join(rest);
-        let read_only = mount.read_only;
-        let private = own.directory.canonicalize()?;
-        if !etc.starts_with(&private) || !fs::symlink_metadata(&etc)?.is_dir() {
-            return Ok(());
-        }
+    /// and are left out if `/etc` is in a volume. In a directory that may pass to another container, they are mounted.
+    pub(super) fn write(&self, builder: &mut Builder<'_>) -> io::Result<()> {
+        let Some(etc) = own_directory(&builder.tree, Path::new("/etc")) else { return Ok(()) };
+        let own = &builder.mounter.own;
         let small_files = if own.scratch.is_some() { own.small_files.as_ref() } else { None };
         for (name, text) in &self.0 {
-            let guest = format!("/etc/{name}");
-            let path = etc.join(name);
-            let found = fs::symlink_metadata(&path);
-            if plan.files.iter().any(|file| file.guest == guest)
-                || found.as_ref().is_ok_and(fs::Metadata::is_dir)
-            {
+            if builder.tree.mount_at(&etc.path.join(name)).is_some() {
                 continue;
             }
             let Some(small_files) = small_files else {
                 // The image may have a link here, which must not be followed.
-                if found.is_ok() {
-                    fs::remove_file(&path)?;
+                if matches!(
+                    rustix::fs::unlinkat(&etc.file, *name, AtFlags::empty()),
+                    Ok(()) | Err(Errno::NOENT)
+                ) {
+                    write_new_file(&etc, name, text)?;
                 }
-                fs::File::create_new(&path)?.write_all(text.as_bytes())?;
                 continue;
             };
-            let host = small_files.canonicalize()?.join(name);
+            let host = small_files.join(name);
             fs::write(&host, text.as_bytes())?;
-            let point = create_mount_point(files, &Entry { guest, host, read_only }, &private)?;
-            files.mount_points.push(point);
+            let guest = format!("/etc/{name}");
+            builder.mount_file(&Entry {
+                guest,
+                host,
+                read_only: etc.volume.read_only,
+                is_of_machine: false,
+            })?;
         }
         Ok(())
     }

@@ -1,24 +1,25 @@
 //! An open file or directory of a container. Every write of a guest, or of the host on its behalf, goes through one, and
-//! is counted here. The operations on names are in [`super::names`].
+//! is counted here. The operations on paths are in [`super::open`], [`super::names`] and [`super::attributes`].
 //!
 //! Files are opened without blocking, so that a named pipe or a device that is not ready is awaited without a thread.
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Seek as _, Write as _};
 use std::ops::Deref;
-use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rustix::fs::OFlags;
+use rustix::fs::{FileType, OFlags};
 use rustix::io::Errno;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::Volume;
-use super::quota::{BLOCK, FileId, Quota, content, identity};
+use super::quota::{BLOCK, Quota, content};
+use super::{FileId, Metadata, Tree, Volume};
 use crate::account::FileThreads;
 
 /// The most bytes of one write. A volume in memory is checked after each.
@@ -52,13 +53,33 @@ impl Position {
     }
 }
 
+/// Where an open directory is.
+pub(super) struct Place {
+    pub tree: Arc<Tree>,
+    /// Its path in the container when it was opened, without links.
+    pub path: PathBuf,
+    pub base: Base,
+}
+
+/// Where the relative paths of a directory begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Base {
+    Itself,
+    /// In the container's working directory, unless this directory, which is the root, has the path's first name.
+    WorkingDirectory,
+}
+
 /// See the module's description. It dereferences to its file, for calls that neither write nor change names.
 pub(crate) struct Handle {
     pub file: Arc<File>,
     pub volume: Arc<Volume>,
     pub kind: FileKind,
+    pub id: FileId,
+    /// Only a directory has one.
+    place: Option<Place>,
     is_local: bool,
-    pub(super) quota: Option<(Arc<Quota>, FileId)>,
+    /// Only a regular file has one.
+    quota: Option<Arc<Quota>>,
     /// Whether the file has `O_APPEND` now. Held during a write.
     appends: Mutex<bool>,
     /// Its registration with tokio, from the first wait on; `None` if that failed.
@@ -80,53 +101,61 @@ impl Drop for Closer {
 
 impl Handle {
     /// The directory of a volume.
-    pub(crate) fn of_mount(volume: &Arc<Volume>, directory: Arc<File>) -> Self {
+    pub(super) fn of_mount(volume: Arc<Volume>, directory: Arc<File>, place: Place) -> Self {
         Self {
             file: directory,
-            volume: volume.clone(),
             kind: FileKind::Directory,
+            id: volume.id,
+            place: Some(place),
             is_local: volume.is_local(),
             quota: None,
+            volume,
             appends: Mutex::default(),
             readiness: OnceLock::new(),
             _closer: Closer(None),
         }
     }
 
-    /// A file that was opened in this directory. Blocking.
-    pub(crate) fn adopt(&self, file: File) -> io::Result<Self> {
-        let about = file.metadata()?;
+    /// A file that was opened in a volume.
+    pub(super) fn new(volume: &Arc<Volume>, file: File, metadata: &Metadata, place: Option<Place>) -> Self {
         let file = Arc::new(file);
-        let volume = &self.volume;
-        let kind = match about.file_type() {
-            found if found.is_dir() => FileKind::Directory,
-            found if found.is_file() => FileKind::Regular,
-            found if found.is_fifo() => FileKind::Pipe,
+        let kind = match metadata.kind {
+            FileType::Directory => FileKind::Directory,
+            FileType::RegularFile => FileKind::Regular,
+            FileType::Fifo => FileKind::Pipe,
             _ => FileKind::Device,
         };
         let is_local = matches!(kind, FileKind::Directory | FileKind::Regular)
-            && volume.local_device == Some(about.dev());
+            && volume.is_local()
+            && volume.id.0 == metadata.id.0;
         let mut quota = None;
         if kind == FileKind::Regular {
             volume.register(&file);
-            quota = volume.quota.as_ref();
-            if let Some(quota) = quota {
-                quota.opened(&about);
+            quota = volume.quota.clone();
+            if let Some(quota) = &quota {
+                quota.opened(metadata);
             }
         }
         let closing_blocks = !is_local && matches!(kind, FileKind::Regular | FileKind::Device);
         let closer =
             if closing_blocks { Closer(Some((file.clone(), volume.threads.clone()))) } else { Closer(None) };
-        Ok(Self {
+        Self {
             _closer: closer,
-            quota: quota.map(|quota| (quota.clone(), identity(&about))),
+            quota,
             file,
             volume: volume.clone(),
             kind,
+            id: metadata.id,
+            place,
             is_local,
             appends: Mutex::default(),
             readiness: OnceLock::new(),
-        })
+        }
+    }
+
+    /// Where it is, if it is a directory.
+    pub(super) fn place(&self) -> io::Result<&Place> {
+        Ok(self.place.as_ref().ok_or(Errno::NOTDIR)?)
     }
 
     /// Whether calls on it return as long as the node's own disk works.
@@ -146,18 +175,9 @@ impl Handle {
     /// Makes a call that blocks only on a file system that can hang, such as one on a lock.
     pub(crate) async fn run_briefly<T: Send + 'static>(
         self: &Arc<Self>,
-        call: fn(&File) -> T,
+        call: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        if self.is_local { Ok(call(self)) } else { self.run(move |file| Ok(call(file))).await }
-    }
-
-    /// Succeeds if it is no directory, and its volume can be written.
-    pub(crate) fn check_writable(&self) -> io::Result<()> {
-        match self.kind {
-            FileKind::Directory => Err(Errno::BADF.into()),
-            _ if self.volume.read_only => Err(Errno::PERM.into()),
-            _ => Ok(()),
-        }
+        if self.is_local { call(self) } else { self.run(move |file| call(file)).await }
     }
 
     /// Reads up to `most` bytes; none at the end. A pipe has its end when its last writer has left.
@@ -184,7 +204,6 @@ impl Handle {
         position: Position,
         bytes: Bytes,
     ) -> io::Result<(usize, u64)> {
-        self.check_writable()?;
         if self.kind == FileKind::Pipe {
             // A pipe that is not open for writing never gets ready for it.
             let write = || (&*self.file).write(&bytes);
@@ -214,21 +233,6 @@ impl Handle {
         }
     }
 
-    /// Writes all bytes, or as many as fit: an error after the first is left for the next call. Returns how many.
-    pub(crate) async fn write_fitting(
-        self: &Arc<Self>,
-        position: Position,
-        bytes: Bytes,
-    ) -> io::Result<usize> {
-        let mut done = self.write(position, bytes.clone()).await?.0;
-        while done < bytes.len()
-            && let Ok((count, _)) = self.write(position.after(done), bytes.slice(done..)).await
-        {
-            done += count;
-        }
-        Ok(done)
-    }
-
     /// Appends all bytes to a regular file. Blocking.
     pub(crate) fn append(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
@@ -244,18 +248,18 @@ impl Handle {
         // A device may take its time, and is no part of a claim.
         let _passage = (self.kind == FileKind::Regular).then(|| self.volume.gate.pass());
         let written = match &self.quota {
-            Some((quota, _)) if !bytes.is_empty() => {
+            Some(quota) if !bytes.is_empty() => {
                 let mut change = quota.change();
-                let before = self.file.metadata()?;
-                let start = if let Position::At(offset) = position { offset } else { before.len() };
+                let before = Metadata::of(&self.file)?;
+                let start = if let Position::At(offset) = position { offset } else { before.size };
                 let room = change.room(growth(&before, start.saturating_add(bytes.len() as u64)));
-                let fitting = (BLOCK + content(before.len())).saturating_add(room).saturating_sub(start);
+                let fitting = (BLOCK + content(before.size)).saturating_add(room).saturating_sub(start);
                 if fitting == 0 {
                     return Err(self.volume.no_space(quota));
                 }
                 let fitting = usize::try_from(fitting).ok().and_then(|fitting| bytes.get(..fitting));
                 let (count, end) = self.write_uncounted(position, fitting.unwrap_or(bytes))?;
-                change.resized(&before, before.len().max(end));
+                change.resized(&before, before.size.max(end));
                 (count, end)
             }
             _ => self.write_uncounted(position, bytes)?,
@@ -299,12 +303,11 @@ impl Handle {
 
     /// Truncates or extends a file. Blocking.
     pub(crate) fn resize(&self, length: u64) -> io::Result<()> {
-        self.check_writable()?;
         self.check_length(length)?;
         let _passage = self.volume.gate.pass();
-        let Some((quota, _)) = &self.quota else { return self.file.set_len(length) };
+        let Some(quota) = &self.quota else { return self.file.set_len(length) };
         let mut change = quota.change();
-        let before = self.file.metadata()?;
+        let before = Metadata::of(&self.file)?;
         let wanted = growth(&before, length);
         if change.room(wanted) < wanted {
             return Err(self.volume.no_space(quota));
@@ -349,15 +352,15 @@ impl Drop for Handle {
         if self.kind == FileKind::Regular {
             self.volume.unregister(&self.file);
         }
-        if let Some((quota, file)) = &self.quota {
-            quota.closed(*file);
+        if let Some(quota) = &self.quota {
+            quota.closed(self.id);
         }
     }
 }
 
 /// What a file takes more at this length.
 fn growth(file: &Metadata, length: u64) -> u64 {
-    content(length).saturating_sub(content(file.len()))
+    content(length).saturating_sub(content(file.size))
 }
 
 pub(super) fn is_transient(error: &io::Error) -> bool {

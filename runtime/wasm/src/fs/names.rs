@@ -1,246 +1,274 @@
-//! Opens, creates, renames and removes the entries of a container's directories, within the size of their volume. No
-//! path leads out of the directory that it starts from. Blocking, unless a function is asynchronous.
+//! Creates, renames and removes the entries of a container's directories, within the size of their volume. Blocking.
 
-use std::io::{self, ErrorKind};
+use std::fs::File;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use cap_primitives::fs::{
-    self, DirOptions, FileTypeExt as _, FollowSymlinks, Metadata, MetadataExt as _, OpenOptions,
-    OpenOptionsExt as _,
-};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::handle::{FileKind, Handle, RETRY, is_transient};
-use super::quota::{BLOCK, Change, Quota};
-
-/// How a file is opened: the flags of `open(2)`.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct OpenFlags {
-    pub read: bool,
-    pub write: bool,
-    pub create: bool,
-    pub exclusive: bool,
-    pub truncate: bool,
-    pub directory: bool,
-    pub follow: bool,
-}
-
-impl OpenFlags {
-    fn writes(self) -> bool {
-        self.write || self.create || self.truncate
-    }
-
-    fn links(self) -> FollowSymlinks {
-        if self.follow { FollowSymlinks::Yes } else { FollowSymlinks::No }
-    }
-
-    /// Whether the file is opened for reading, and for writing.
-    pub(crate) fn access(self) -> (bool, bool) {
-        (self.read || !self.write, self.writes())
-    }
-}
+use super::handle::Handle;
+use super::metadata::{FileId, Metadata};
+use super::quota::{BLOCK, Quota};
+use super::user::{READ, SEARCH, SET_GROUP, STICKY, WRITE};
+use super::volume::Volume;
+use super::walk::{Directory, Entry, LastLink, Lookup, Target};
 
 impl Handle {
-    /// Opens a file. A named pipe is opened for writing when it has a reader.
-    pub(crate) async fn open_when_ready(
-        self: &Arc<Self>,
-        path: String,
-        flags: OpenFlags,
-    ) -> io::Result<Self> {
-        let path: Arc<Path> = Path::new(&path).into();
-        crate::account::yield_if_due().await;
-        loop {
-            let path = path.clone();
-            // A write may hold the lock of a volume's size while it waits for the disk.
-            let opened = if !flags.writes() && !self.is_counted() && self.is_cached(&path, flags.links())? {
-                self.open(&path, flags)
-            } else {
-                self.run(move |directory| directory.open(&path, flags)).await
-            };
-            match opened {
-                Err(error) if is_transient(&error) => tokio::time::sleep(RETRY).await,
-                result => return result,
-            }
-        }
-    }
-
-    /// Opens a file; fails with `WouldBlock` instead of waiting.
-    pub(crate) fn open(&self, path: &Path, flags: OpenFlags) -> io::Result<Self> {
-        self.check_directory()?;
-        if flags.directory && (flags.create || flags.exclusive || flags.truncate) {
-            return Err(Errno::INVAL.into());
-        }
-        if let Some(file) = self.mounted_file(path, flags.links()) {
-            return file.open(flags);
-        }
-        if flags.writes() {
-            self.check_changeable()?;
-        }
-        // The kernel's truncation would not tell how much it has freed.
-        let is_counted = self.is_counted();
-        let (read, write) = flags.access();
-        let mut options = OpenOptions::new();
-        options
-            .read(read)
-            .write(write)
-            .create(flags.create)
-            .create_new(flags.create && flags.exclusive)
-            .truncate(flags.truncate && !is_counted)
-            ._cap_fs_ext_follow(flags.links())
-            .custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
-        let is_pipe = || fs::stat(self, path, flags.links()).is_ok_and(|found| found.file_type().is_fifo());
-        let open = || match fs::open(self, path, &options) {
-            Err(error) if error.raw_os_error() == Some(libc::ENXIO) && is_pipe() => {
-                Err(ErrorKind::WouldBlock.into())
-            }
-            opened => self.adopt(opened?),
-        };
-        let passage = (flags.create || flags.truncate).then(|| self.volume.gate.pass());
-        let mut change = self.change();
-        let is_new = flags.create && change.is_some() && fs::stat(self, path, flags.links()).is_err();
-        let opened = if is_new { self.add_name(&mut change, open)? } else { open()? };
-        // `resize` takes the same lock, and passes the same gate.
-        drop(change);
-        drop(passage);
-        if flags.directory && opened.kind != FileKind::Directory {
-            return Err(Errno::NOTDIR.into());
-        }
-        if flags.truncate && is_counted && opened.kind == FileKind::Regular {
-            opened.resize(0)?;
-        }
-        Ok(opened)
-    }
-
-    /// Creates an empty file; fails if there is an entry of this name.
-    pub(crate) fn create_file(&self, name: &str) -> io::Result<Self> {
-        let flags =
-            OpenFlags { read: true, write: true, create: true, exclusive: true, ..OpenFlags::default() };
-        self.open(name.as_ref(), flags)
-    }
-
     pub(crate) fn create_directory(&self, path: &Path) -> io::Result<()> {
-        self.create(path, || fs::create_dir(self, path, &DirOptions::new()))
+        let entry = self.new_entry(path)?;
+        entry
+            .add(|| Ok(rustix::fs::mkdirat(&entry.parent.file, &entry.name, Mode::from_raw_mode(0o777))?))?;
+        // Another program may have put somebody else's directory there, whose content must not be given away.
+        if entry.parent.volume.has_other_user()
+            && let Ok(directory) = entry.open_directory()
+            && Dir::read_from(&directory).is_ok_and(|mut names| names.nth(2).is_none())
+        {
+            entry.parent.give_to_user(&directory);
+        }
+        Ok(())
     }
 
-    pub(crate) fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
-        self.create(path, || fs::symlink(target, self, path))
+    pub(crate) fn symlink(&self, content: &Path, path: &Path) -> io::Result<()> {
+        let entry = self.new_file_entry(path)?;
+        entry.add(|| Ok(rustix::fs::symlinkat(content, &entry.parent.file, &entry.name)?))
     }
 
-    pub(crate) fn link(&self, path: &Path, to: &Self, new_path: &Path) -> io::Result<()> {
-        self.check_same_volume(to)?;
-        self.check_not_mounted(path)?;
-        to.create(new_path, || fs::hard_link(self, path, to, new_path))
+    pub(crate) fn link(&self, path: &Path, last: LastLink, to: &Self, new_path: &Path) -> io::Result<()> {
+        let old = match self.resolve(path, last, Lookup::Blocking)? {
+            Target::Entry(entry) if !entry.is_mounted => entry,
+            _ => return Err(Errno::XDEV.into()),
+        };
+        let found = old.existing()?;
+        let new = to.new_file_entry(new_path)?;
+        let volume = &old.parent.volume;
+        check_movable(volume, &new.parent.volume)?;
+        // As with Linux' `protected_hardlinks`, nobody keeps a file that they cannot use.
+        if !volume.owns(found) && volume.check_access(found, READ | WRITE).is_err() {
+            return Err(Errno::PERM.into());
+        }
+        new.add(|| {
+            Ok(rustix::fs::linkat(
+                &old.parent.file,
+                &old.name,
+                &new.parent.file,
+                &new.name,
+                AtFlags::empty(),
+            )?)
+        })
     }
 
     pub(crate) fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.remove_name(path, |_| true, || fs::remove_file(self, path))
+        let entry = self.changeable_entry(path)?;
+        match entry.found {
+            Some(found) if found.is_directory() => return Err(Errno::ISDIR.into()),
+            Some(_) if entry.is_mounted => return Err(Errno::BUSY.into()),
+            Some(_) if entry.needs_directory => return Err(Errno::NOTDIR.into()),
+            _ => entry.check_removable()?,
+        }
+        entry.remove(None, || Ok(rustix::fs::unlinkat(&entry.parent.file, &entry.name, AtFlags::empty())?))
     }
 
     pub(crate) fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        self.remove_name(path, |_| true, || fs::remove_dir(self, path))
+        let entry = self.changeable_entry(path)?;
+        if entry.is_mounted {
+            return Err(if entry.existing()?.is_directory() { Errno::BUSY } else { Errno::NOTDIR }.into());
+        }
+        entry.check_removable()?;
+        if self.place()?.tree.leads_to_mount(&entry.path) {
+            return Err(Errno::NOTEMPTY.into());
+        }
+        entry.remove(None, || Ok(rustix::fs::unlinkat(&entry.parent.file, &entry.name, AtFlags::REMOVEDIR)?))
     }
 
     pub(crate) fn rename(&self, path: &Path, to: &Self, new_path: &Path) -> io::Result<()> {
-        self.check_same_volume(to)?;
-        self.check_not_mounted(path)?;
-        // A trailing slash on either path requires a directory. cap-primitives ignores that of the new path, and leaves that
-        // of the old one to the kernel, which follows a link then, unless it is Linux.
-        let needs_directory = without_slash(path).or(without_slash(new_path)).is_some();
-        let path = without_slash(path).unwrap_or(path);
-        if needs_directory && !fs::stat(self, path, FollowSymlinks::No)?.is_dir() {
+        self.rename_durably(path, to, new_path, None)
+    }
+
+    /// Renames a file, and syncs both directories if it is the file with this ID.
+    pub(crate) fn rename_durably(
+        &self,
+        path: &Path,
+        to: &Self,
+        new_path: &Path,
+        id: Option<FileId>,
+    ) -> io::Result<()> {
+        let [old, new] = self.rename_entry(path, to, new_path)?;
+        if Some(old.existing()?.id) != id {
+            return Ok(());
+        }
+        new.parent.open_for_reading()?.sync_all()?;
+        if old.parent.path != new.parent.path {
+            old.parent.open_for_reading()?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the old entry and the new one.
+    fn rename_entry(&self, path: &Path, to: &Self, new_path: &Path) -> io::Result<[Entry; 2]> {
+        let old = self.changeable_entry(path)?;
+        let new = to.changeable_entry(new_path)?;
+        // Mounts keep their paths, which guests know as those of their preopened directories.
+        let tree = &self.place()?.tree;
+        if [&old, &new].iter().any(|entry| entry.name == "." || tree.leads_to_mount(&entry.path)) {
+            return Err(Errno::BUSY.into());
+        }
+        check_movable(&old.parent.volume, &new.parent.volume)?;
+        old.check_removable()?;
+        let moved = old.existing()?;
+        if (old.needs_directory || new.needs_directory) && !moved.is_directory() {
             return Err(Errno::NOTDIR.into());
         }
-        // Renaming a file over one of its own names does nothing.
-        let is_replaced = |old: &Metadata| {
-            fs::stat(self, path, FollowSymlinks::No)
-                .is_ok_and(|new| (new.dev(), new.ino()) != (old.dev(), old.ino()))
-        };
-        to.remove_name(new_path, is_replaced, || fs::rename(self, path, to, new_path))
-    }
-
-    /// Whether files in this directory count towards the size of a volume.
-    fn is_counted(&self) -> bool {
-        self.volume.quota.is_some()
-    }
-
-    fn change(&self) -> Option<Change<'_>> {
-        self.volume.quota.as_deref().map(Quota::change)
-    }
-
-    /// Makes a call that fails if the name exists. That error comes first, so that `mkdir -p` works in a full volume.
-    fn create(&self, path: &Path, call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.check_changeable()?;
-        let _passage = self.volume.gate.pass();
-        let mut change = self.change();
-        if change.is_some() && fs::stat(self, path, FollowSymlinks::No).is_ok() {
-            return Err(Errno::EXIST.into());
+        new.check_removable()?;
+        // A directory's entry `..` changes with its parent.
+        if moved.is_directory() && old.parent.path != new.parent.path {
+            old.parent.volume.check_access(moved, WRITE)?;
         }
-        self.add_name(&mut change, call)
+        new.remove(Some(moved), || {
+            Ok(rustix::fs::renameat(&old.parent.file, &old.name, &new.parent.file, &new.name)?)
+        })?;
+        Ok([old, new])
     }
 
-    fn add_name<T>(
-        &self,
-        change: &mut Option<Change<'_>>,
-        call: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<T> {
-        let (Some(change), Some(quota)) = (change, &self.volume.quota) else { return call() };
+    /// The entry that a call is to remove or replace.
+    fn changeable_entry(&self, path: &Path) -> io::Result<Entry> {
+        match self.resolve(path, LastLink::Keep, Lookup::Blocking)? {
+            Target::Entry(entry) => Ok(entry),
+            Target::Device(_) => Err(Errno::BUSY.into()),
+        }
+    }
+
+    /// The entry that a call is to create. `EEXIST` comes first, so that `mkdir -p` works in a full or read-only volume.
+    fn new_entry(&self, path: &Path) -> io::Result<Entry> {
+        match self.resolve(path, LastLink::Keep, Lookup::Blocking)? {
+            Target::Entry(entry) if entry.found.is_none() => Ok(entry),
+            _ => Err(Errno::EXIST.into()),
+        }
+    }
+
+    /// The same for anything but a directory.
+    fn new_file_entry(&self, path: &Path) -> io::Result<Entry> {
+        let entry = self.new_entry(path)?;
+        if entry.needs_directory { Err(Errno::NOENT.into()) } else { Ok(entry) }
+    }
+}
+
+impl Entry {
+    /// What the lookup has found.
+    pub(super) fn existing(&self) -> io::Result<&Metadata> {
+        Ok(self.found.as_ref().ok_or(Errno::NOENT)?)
+    }
+
+    /// Opens it for reading if it is a directory.
+    pub(super) fn open_directory(&self) -> io::Result<File> {
+        open_directory(&self.parent.file, self.name.as_ref())
+    }
+
+    /// Makes a call that creates it.
+    pub(super) fn add<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let volume = &self.parent.volume;
+        self.parent.begin_change()?;
+        let _passage = volume.gate.pass();
+        let Some(quota) = &volume.quota else { return call() };
+        let mut change = quota.change();
         if change.room(BLOCK) < BLOCK {
-            return Err(self.volume.no_space(quota));
+            return Err(volume.no_space(quota));
         }
         let created = call()?;
         change.named();
         Ok(created)
     }
 
-    fn remove_name(
+    /// Succeeds if the container may remove or replace what is there.
+    fn check_removable(&self) -> io::Result<()> {
+        let volume = &self.parent.volume;
+        self.parent.begin_change()?;
+        if self.found.is_none_or(|found| volume.owns(&found)) {
+            return Ok(());
+        }
+        let parent = Metadata::of(&self.parent.file)?;
+        // Only the real owner counts, because the node owns every volume in memory, and these are sticky.
+        if parent.mode & STICKY == 0 || parent.owner == volume.user.id {
+            Ok(())
+        } else {
+            Err(Errno::PERM.into())
+        }
+    }
+
+    /// Makes a call that removes it, or that puts the file `replacement` in its place.
+    fn remove(
         &self,
-        path: &Path,
-        is_removed: impl FnOnce(&Metadata) -> bool,
+        replacement: Option<&Metadata>,
         call: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        self.check_changeable()?;
-        self.check_not_mounted(path)?;
-        let _passage = self.volume.gate.pass();
-        let Some(mut change) = self.change() else { return call() };
-        let old = fs::stat(self, path, FollowSymlinks::No).ok().filter(is_removed);
+        let volume = &self.parent.volume;
+        let _passage = volume.gate.pass();
+        let Some(mut change) = volume.quota.as_deref().map(Quota::change) else { return call() };
+        // Only now can no other container of the volume change the file's size.
+        let old =
+            rustix::fs::statat(&self.parent.file, &self.name, AtFlags::SYMLINK_NOFOLLOW).map(Metadata::from);
         call()?;
-        if let Some(old) = old {
-            let length = if old.is_file() { old.len() } else { 0 };
-            change.unnamed((old.dev(), old.ino()), old.nlink(), length);
+        // Renaming a file over one of its own names does nothing.
+        if let Ok(old) = old
+            && replacement.is_none_or(|new| new.id != old.id)
+        {
+            let length = if old.kind == FileType::RegularFile { old.size } else { 0 };
+            change.unnamed(old.id, old.links, length);
         }
         Ok(())
     }
+}
 
-    pub(crate) fn check_directory(&self) -> io::Result<()> {
-        if self.kind == FileKind::Directory { Ok(()) } else { Err(Errno::NOTDIR.into()) }
+impl Directory {
+    /// A descriptor that can be synced.
+    fn open_for_reading(&self) -> io::Result<File> {
+        open_directory(&self.file, ".".as_ref())
     }
 
-    fn check_changeable(&self) -> io::Result<()> {
-        self.check_directory()?;
-        if self.volume.read_only { Err(Errno::PERM.into()) } else { self.volume.begin_change() }
+    /// Must be called before a change of its entries.
+    fn begin_change(&self) -> io::Result<()> {
+        self.volume.begin_change()?;
+        self.check_access(WRITE | SEARCH)
     }
 
-    /// A volume with a size is a file system of its own: programs copy files into it and out of it.
-    fn check_same_volume(&self, other: &Self) -> io::Result<()> {
-        self.check_changeable()?;
-        other.check_changeable()?;
-        let quota = |handle: &Self| handle.volume.quota.as_ref().map(Arc::as_ptr);
-        if quota(self) == quota(other) { Ok(()) } else { Err(Errno::XDEV.into()) }
+    /// Makes the container's user the owner of a file that was just created here.
+    pub(super) fn give_to_user(&self, file: &File) {
+        if !self.volume.has_other_user() {
+            return;
+        }
+        let user = &self.volume.user;
+        let inherits_group = Metadata::of(&self.file).is_ok_and(|own| own.mode & SET_GROUP != 0);
+        let group = if inherits_group { None } else { Some(user.group) };
+        // File systems without owners refuse this, and so does a user namespace that lacks the user.
+        drop(std::os::unix::fs::fchown(file, Some(user.id), group));
     }
 }
 
-/// A path without its trailing slashes, if it has any and is not the root.
-fn without_slash(path: &Path) -> Option<&Path> {
-    let trimmed = path.to_str()?.strip_suffix('/')?.trim_end_matches('/');
-    if trimmed.is_empty() { None } else { Some(Path::new(trimmed)) }
+fn open_directory(parent: &File, name: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?.into())
+}
+
+/// Succeeds if a file of one volume may get a name in another. Otherwise programs copy it, as between file systems.
+fn check_movable(from: &Arc<Volume>, to: &Arc<Volume>) -> io::Result<()> {
+    if Arc::ptr_eq(from, to) {
+        return Ok(());
+    }
+    let has_same_quota = from.quota.as_ref().map(Arc::as_ptr) == to.quota.as_ref().map(Arc::as_ptr);
+    // A file must not get to a place where the container has more rights to it.
+    let gains_rights = from.read_only || (to.provider > from.provider && !from.user.is_root());
+    if has_same_quota && !gains_rights { Ok(()) } else { Err(Errno::XDEV.into()) }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
+
     use sampan_cri::VolumeLimit;
 
-    use super::super::Volumes;
+    use super::super::handle::RETRY;
+    use super::super::{OpenFlags, Volumes};
     use super::*;
 
     const WRITE: OpenFlags = OpenFlags {
@@ -251,6 +279,7 @@ mod tests {
         truncate: false,
         directory: false,
         follow: true,
+        sync: false,
     };
 
     /// A volume of ten blocks.
@@ -314,7 +343,7 @@ mod tests {
         let root = &claim.root;
         let a = claim.fill("a", 4).unwrap();
         claim.fill("b", 3).unwrap();
-        root.link(path("b"), root, path("c")).unwrap();
+        root.link(path("b"), LastLink::Keep, root, path("c")).unwrap();
         root.rename(path("b"), root, path("c")).unwrap();
         assert_eq!(claim.counted(), 8);
         root.remove_file(path("c")).unwrap();
@@ -356,8 +385,10 @@ mod tests {
         part.rename("a".as_ref(), &claim.root, "a".as_ref()).unwrap();
         let other = claim.volumes.mount_for_test(outside.path());
         other.create_file("x").unwrap();
-        for call in [Handle::rename, Handle::link] {
-            let refused = call(&other, "x".as_ref(), &claim.root, "x".as_ref());
+        let name = Path::new("x");
+        for refused in
+            [other.rename(name, &claim.root, name), other.link(name, LastLink::Keep, &claim.root, name)]
+        {
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::CrossesDevices);
         }
         std::fs::remove_file(claim.directory.path().join("a")).unwrap();

@@ -1,4 +1,4 @@
-//! Decides which preopened directories a container's mounts need. Pure.
+//! Checks a container's mounts, and puts them in order. Pure.
 
 use std::path::PathBuf;
 
@@ -33,6 +33,8 @@ pub(crate) struct Entry {
     pub host: PathBuf,
     /// Whether writes are refused.
     pub read_only: bool,
+    /// Whether it is a path of the machine, and no volume that the node has created.
+    pub is_of_machine: bool,
 }
 
 /// The plan of a container's files.
@@ -44,6 +46,17 @@ pub(crate) struct Plan {
     pub directories: Vec<Entry>,
     /// Mounted files.
     pub files: Vec<Entry>,
+}
+
+impl Plan {
+    /// All that is mounted.
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        let root = match &self.root {
+            Root::Mounted(entry) => Some(entry),
+            Root::Writable | Root::ReadOnly => None,
+        };
+        root.into_iter().chain(&self.directories).chain(&self.files)
+    }
 }
 
 /// Mounts that are impossible together. The texts are for the user.
@@ -63,11 +76,15 @@ pub(crate) enum PlanError {
     },
 }
 
-/// Plans the files for `mounts`.
+/// Plans the files for `mounts`. Those whose paths in the container are among `host_mounts` are paths of the machine.
 ///
 /// # Errors
 /// When the mounts are impossible together.
-pub(crate) fn plan(mounts: &[(Mount, Kind)], read_only_root: bool) -> Result<Plan, PlanError> {
+pub(crate) fn plan(
+    mounts: &[(Mount, Kind)],
+    host_mounts: &[String],
+    read_only_root: bool,
+) -> Result<Plan, PlanError> {
     let mut root = if read_only_root { Root::ReadOnly } else { Root::Writable };
     let mut directories: Vec<Entry> = Vec::new();
     let mut files: Vec<Entry> = Vec::new();
@@ -78,7 +95,8 @@ pub(crate) fn plan(mounts: &[(Mount, Kind)], read_only_root: bool) -> Result<Pla
             return Err(PlanError::Twice { path: guest });
         }
         seen.push(guest.clone());
-        let entry = Entry { guest, host: mount.host_path.clone(), read_only: mount.read_only };
+        let is_of_machine = host_mounts.contains(&mount.container_path);
+        let entry = Entry { guest, host: mount.host_path.clone(), read_only: mount.read_only, is_of_machine };
         match kind {
             Kind::Directory if entry.guest == "/" => root = Root::Mounted(entry),
             Kind::Directory => directories.push(entry),
@@ -108,7 +126,12 @@ mod tests {
     }
 
     fn entry(guest: &str, read_only: bool) -> Entry {
-        Entry { guest: guest.to_owned(), host: format!("/host{guest}").into(), read_only }
+        Entry {
+            guest: guest.to_owned(),
+            host: format!("/host{guest}").into(),
+            read_only,
+            is_of_machine: false,
+        }
     }
 
     #[test]
@@ -118,7 +141,7 @@ mod tests {
             mount("/data", Kind::Directory, false),
             mount("/etc", Kind::Directory, true),
         ];
-        let plan = plan(&mounts, true).unwrap();
+        let plan = plan(&mounts, &[], true).unwrap();
         assert_eq!(plan.root, Root::ReadOnly);
         assert_eq!(
             plan.directories,
@@ -129,10 +152,10 @@ mod tests {
     #[test]
     fn impossible_mounts_are_refused_by_name() {
         let twice = [mount("/data", Kind::Directory, false), mount("data/", Kind::Directory, false)];
-        assert_eq!(plan(&twice, false), Err(PlanError::Twice { path: "/data".into() }));
+        assert_eq!(plan(&twice, &[], false), Err(PlanError::Twice { path: "/data".into() }));
         for path in ["/a/../b", ""] {
             assert_eq!(
-                plan(&[mount(path, Kind::Directory, false)], false),
+                plan(&[mount(path, Kind::Directory, false)], &[], false),
                 Err(PlanError::Path { path: path.into() })
             );
         }
@@ -140,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_mount_can_be_the_root() {
-        let plan = plan(&[mount("/", Kind::Directory, true)], false).unwrap();
+        let plan = plan(&[mount("/", Kind::Directory, true)], &[], false).unwrap();
         assert_eq!(plan.root, Root::Mounted(entry("/", true)));
     }
 }

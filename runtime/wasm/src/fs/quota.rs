@@ -8,8 +8,6 @@
 //! Nothing is stored, so a crash can leave no count wrong. The kubelet watches the volume for expansions.
 
 use std::collections::{HashMap, HashSet};
-use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -17,19 +15,14 @@ use parking_lot::{Mutex, MutexGuard};
 use sampan_cri::VolumeLimit;
 use sampan_util::tree;
 
+use super::{FileId, Metadata};
+
 /// The unit of the account, in bytes.
 pub(super) const BLOCK: u64 = 4096;
 /// A measurement is repeated after so many times its duration, but at most once a second,
 const REGULAR_PAUSE: u32 = 500;
 /// and after so many if there seems to be no room.
 const FULL_PAUSE: u32 = 20;
-
-/// A file's device and inode.
-pub(super) type FileId = (u64, u64);
-
-pub(super) fn identity(file: &Metadata) -> FileId {
-    (file.dev(), file.ino())
-}
 
 /// What a file of this length takes beyond the block of its name.
 pub(super) fn content(length: u64) -> u64 {
@@ -87,9 +80,9 @@ impl Quota {
     /// Records a new handle of a regular file.
     pub(super) fn opened(&self, file: &Metadata) {
         let mut state = self.state.lock();
-        let open = state.open.entry(identity(file)).or_default();
+        let open = state.open.entry(file.id).or_default();
         open.handles += 1;
-        open.content = content(file.len());
+        open.content = content(file.size);
     }
 
     /// Records the end of such a handle. Does not block.
@@ -163,10 +156,10 @@ impl Change<'_> {
     /// Records that an open file has got another length.
     pub(super) fn resized(&mut self, before: &Metadata, length: u64) {
         let mut state = self.quota.state.lock();
-        state.used = state.used.saturating_add(content(length)).saturating_sub(content(before.len()));
-        if let Some(open) = state.open.get_mut(&identity(before)) {
+        state.used = state.used.saturating_add(content(length)).saturating_sub(content(before.size));
+        if let Some(open) = state.open.get_mut(&before.id) {
             open.content = content(length);
-            open.is_unlinked = before.nlink() == 0;
+            open.is_unlinked = before.links == 0;
         }
     }
 

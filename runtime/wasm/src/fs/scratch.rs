@@ -51,27 +51,9 @@ enum State {
     /// It is incomplete, or its container may have changed it.
     Changed,
     /// It has only what the node has put there.
-    Unchanged(Summary),
+    Unchanged,
     /// Its container has ended. A command that is still running must not reach the next container's files.
     Released,
-}
-
-/// Shows a change of timestamps, which guests make without the node's functions for writing.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Summary {
-    bytes: u64,
-    modified: u64,
-}
-
-impl Summary {
-    fn of(directory: &Path) -> Option<Self> {
-        let mut summary = Self::default();
-        let coverage = tree::walk(directory, &mut |entry| {
-            summary.bytes = summary.bytes.saturating_add(entry.allocated);
-            summary.modified = summary.modified.wrapping_add(entry.modified_nanos);
-        });
-        (coverage == tree::Coverage::Complete).then_some(summary)
-    }
 }
 
 impl Scratch {
@@ -81,10 +63,12 @@ impl Scratch {
 
     /// Records that the node has put everything there, and nothing that is only this container's.
     pub(crate) fn mark_complete(&self) {
-        let summary = Summary::of(&self.path).filter(|summary| summary.bytes <= MAX_SPARE_BYTES);
+        let mut bytes = 0_u64;
+        let coverage = tree::walk(&self.path, &mut |entry| bytes = bytes.saturating_add(entry.allocated));
+        let is_small = coverage == tree::Coverage::Complete && bytes <= MAX_SPARE_BYTES;
         let mut state = self.state.lock();
-        if *state != State::Released {
-            *state = summary.map_or(State::Changed, State::Unchanged);
+        if *state != State::Released && is_small {
+            *state = State::Unchanged;
         }
     }
 
@@ -119,12 +103,12 @@ impl Spares {
         let state = std::mem::replace(&mut *scratch.state.lock(), State::Released);
         match state {
             State::Released => None,
-            State::Unchanged(summary) if Summary::of(&scratch.path) == Some(summary) => {
+            State::Unchanged => {
                 let mut spares = self.0.lock();
                 spares.push((scratch.layout.clone(), scratch.path.clone()));
                 if spares.len() > MAX_SPARES { Some(spares.remove(0).1) } else { None }
             }
-            State::Unchanged(_) | State::Changed => Some(scratch.path.clone()),
+            State::Changed => Some(scratch.path.clone()),
         }
     }
 }
@@ -134,7 +118,7 @@ mod tests {
     use super::*;
 
     fn layout(image: &str) -> Layout {
-        Layout::new("shop", image, "/", &crate::fs::plan(&[], false).unwrap())
+        Layout::new("shop", image, "/", &crate::fs::plan(&[], &[], false).unwrap())
     }
 
     fn complete(spares: &Spares, image: &str, new: PathBuf) -> Scratch {
@@ -154,16 +138,6 @@ mod tests {
         assert!(first.begin_change().is_err());
         assert_eq!(spares.release(&first), None);
         assert!(spares.0.lock().is_empty());
-    }
-
-    #[test]
-    fn a_changed_timestamp_ends_the_reuse() {
-        let root = tempfile::tempdir().unwrap();
-        let spares = Spares::default();
-        let scratch = complete(&spares, "a", root.path().join("1"));
-        let directory = std::fs::File::open(scratch.path().join("root")).unwrap();
-        directory.set_modified(std::time::UNIX_EPOCH).unwrap();
-        assert_eq!(spares.release(&scratch), Some(root.path().join("1")));
     }
 
     #[test]

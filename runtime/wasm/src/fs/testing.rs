@@ -1,39 +1,60 @@
 //! Files for the tests of the modules that use them.
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use sampan_cri::VolumeLimit;
+use sampan_cri::{LinuxContainer, VolumeLimit};
 
-use super::{Handle, MaterialisedFiles, Preopen, Volume, Volumes};
+use super::plan::Entry;
+use super::{Handle, Mounter, OwnFiles, Tree, User, Volumes, plan};
 use crate::account::{FileThreads, Writer};
 
-impl Volumes {
-    /// A directory as a container without an account has it mounted.
-    pub(crate) fn mount_for_test(self: &Arc<Self>, directory: &Path) -> Handle {
-        let mut files = MaterialisedFiles::default();
-        files.preopens.push(Preopen { host: directory.to_owned(), guest: "/".into(), read_only: false });
-        Handle::of_mount(&self.mount_all_for_test(&files)[0], File::open(directory).unwrap().into())
+struct NoopWriter;
+
+impl Writer for NoopWriter {
+    fn wrote_to_memory(&self) -> io::Result<()> {
+        Ok(())
     }
 
-    /// The same for all directories of a container.
-    pub(crate) fn mount_all_for_test(self: &Arc<Self>, files: &MaterialisedFiles) -> Arc<[Arc<Volume>]> {
-        struct NoopWriter;
-        impl Writer for NoopWriter {
-            fn wrote_to_memory(&self) -> io::Result<()> {
-                Ok(())
-            }
+    fn is_memory_counted(&self) -> bool {
+        true
+    }
 
-            fn is_memory_counted(&self) -> bool {
-                true
-            }
+    fn report_full(&self, _: &VolumeLimit) {}
+}
 
-            fn report_full(&self, _: &VolumeLimit) {}
+impl Volumes {
+    /// The mounter of a container without an account, whose private directory is `own`.
+    pub(super) fn mounter_for_test(self: &Arc<Self>, own: &Path) -> Mounter {
+        Mounter {
+            node: self.clone(),
+            own: OwnFiles { directory: own.to_owned(), scratch: None, small_files: None },
+            user: Arc::new(User::of(&LinuxContainer::default())),
+            threads: FileThreads::new().unwrap(),
+            writer: Arc::new(NoopWriter),
         }
-        let own =
-            super::OwnFiles { directory: files.preopens[0].host.clone(), scratch: None, small_files: None };
-        self.mount(files, &own, &FileThreads::new().unwrap(), &(Arc::new(NoopWriter) as _)).unwrap()
+    }
+
+    /// A tree that is just this directory.
+    pub(crate) fn tree_for_test(self: &Arc<Self>, directory: &Path) -> Arc<Tree> {
+        let host = directory.canonicalize().unwrap();
+        let mounter = self.mounter_for_test(&host);
+        let entry = Entry { guest: "/".into(), host, read_only: false, is_of_machine: false };
+        let root =
+            mounter.mount(&entry.host, &entry, &mounter.gate(&plan(&[], &[], false).unwrap())).unwrap();
+        Arc::new(Tree { root, mounts: Vec::new(), working_directory: "/".into() })
+    }
+
+    /// The same, opened.
+    pub(crate) fn mount_for_test(self: &Arc<Self>, directory: &Path) -> Handle {
+        self.tree_for_test(directory).open(Path::new("/"))
+    }
+}
+
+impl Tree {
+    /// Opens a directory as a guest does.
+    pub(super) fn open(self: &Arc<Self>, path: &Path) -> Handle {
+        super::inside::directory(self, path).unwrap().unwrap()
     }
 }

@@ -2,7 +2,6 @@
 //! which files are open in them.
 
 use std::collections::{HashMap, HashSet};
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,12 +12,15 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sampan_cri::VolumeLimit;
 
-use super::MaterialisedFiles;
 use super::gate::{Gate, Gates};
-use super::quota::{FileId, Quota, identity};
+use super::plan::{Entry, Plan};
+use super::quota::Quota;
 use super::scratch::{Scratch, Spares};
+use super::user::{Provider, User};
+use super::{FileId, Metadata};
 use crate::account::heap::Owner;
 use crate::account::{FileThreads, Writer};
+use crate::system::Medium;
 
 /// The least time between two events about a full claim.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
@@ -51,21 +53,23 @@ struct OpenFile {
     file: Weak<File>,
 }
 
-/// A preopened directory of a container, or the directory of a single file that it mounts.
+/// A directory that a container has mounted, or the directory of a single file that it mounts.
 pub(crate) struct Volume {
     /// The threads of its container.
     pub threads: FileThreads,
     pub read_only: bool,
-    /// Its device, if that has the node's own files or is memory: calls on it return as long as the node works.
-    pub(super) local_device: Option<u64>,
+    /// The user of its container.
+    pub(super) user: Arc<User>,
+    pub(super) provider: Provider,
+    pub(super) id: FileId,
+    /// Whether its device has the node's own files or is memory: calls on it return as long as the node works.
+    is_local: bool,
     pub(super) quota: Option<Arc<Quota>>,
     /// The gate of its container.
     pub(super) gate: Arc<Gate>,
-    /// The single files that are mounted in it.
-    pub(super) mounted_files: Vec<MountedFile>,
     /// Its path on the node, without links.
-    pub(super) path: Arc<Path>,
-    pub(super) is_in_memory: bool,
+    pub path: Arc<Path>,
+    pub is_in_memory: bool,
     /// The most bytes of each of its files.
     pub(super) max_length: Option<u64>,
     /// The private directory that it is in, if that may pass to another container.
@@ -75,16 +79,13 @@ pub(crate) struct Volume {
     reported_at: Mutex<Option<Instant>>,
 }
 
-/// A file that is mounted within a preopened directory.
-pub(super) struct MountedFile {
-    /// The directory that has the mount point.
-    pub parent: FileId,
-    /// The name of the mount point.
-    pub name: OsString,
-    /// The directory that has the file itself. A guest must never get a handle of it.
-    pub source: Arc<Volume>,
-    /// The file's name there.
-    pub source_name: PathBuf,
+/// What the volumes of one container have in common.
+pub(crate) struct Mounter {
+    pub node: Arc<Volumes>,
+    pub own: OwnFiles,
+    pub user: Arc<User>,
+    pub threads: FileThreads,
+    pub writer: Arc<dyn Writer>,
 }
 
 impl Volumes {
@@ -115,7 +116,7 @@ impl Volumes {
         let mut count = 0;
         for file in files.iter().filter_map(|file| file.upgrade()?.metadata().ok()) {
             // A file may be open several times, and counts once.
-            if file.nlink() == 0 && seen.insert(identity(&file)) {
+            if file.nlink() == 0 && seen.insert((file.dev(), file.ino())) {
                 bytes += file.blocks() * 512;
                 count += 1;
             }
@@ -127,70 +128,83 @@ impl Volumes {
         let quotas = self.quotas.lock();
         path.ancestors().find_map(|directory| quotas.get(directory)).cloned()
     }
+}
 
-    /// A volume for each preopened directory of a container. Blocking.
+impl Mounter {
+    /// The gate for the writes of a container with this plan.
+    pub(super) fn gate(&self, plan: &Plan) -> Arc<Gate> {
+        let writable = plan.entries().filter(|entry| !entry.read_only).map(|entry| entry.host.clone());
+        // All containers share the table, so none of them is charged for its growth.
+        Owner::NODE.run(|| self.node.gates.add(writable.collect()))
+    }
+
+    /// The volume for the directory at `path`, which `entry` mounts, or one file of which it mounts. Blocking.
     ///
     /// # Errors
-    /// When a directory does not exist any more.
-    pub(crate) fn mount(
-        self: &Arc<Self>,
-        files: &MaterialisedFiles,
-        own: &OwnFiles,
-        threads: &FileThreads,
-        writer: &Arc<dyn Writer>,
-    ) -> io::Result<Arc<[Arc<Volume>]>> {
-        // The paths of mounts have no links.
-        let private = own.directory.canonicalize()?;
-        let small_files = own.small_files.as_deref().map(Path::canonicalize).transpose()?;
-        let own_device = fs::metadata(&private)?.dev();
-        let directories =
-            files.preopens.iter().filter(|preopen| !preopen.read_only).map(|preopen| &preopen.host);
-        let sources =
-            files.mount_points.iter().filter(|point| !point.file.read_only).map(|point| &point.file.host);
-        // All containers share the table, so none of them is charged for its growth.
-        let gate = Owner::NODE.run(|| self.gates.add(directories.chain(sources).cloned().collect()));
-        let volume = |path: &Path, read_only: bool, mounted_files: Vec<MountedFile>| {
-            let device = fs::metadata(path)?.dev();
-            let is_in_memory = crate::system::is_in_memory(path);
-            let is_local = is_in_memory || device == own_device;
-            io::Result::Ok(Arc::new(Volume {
-                threads: threads.clone(),
-                read_only,
-                local_device: if is_local { Some(device) } else { None },
-                quota: self.quota_at(path),
-                gate: gate.clone(),
-                mounted_files,
-                path: path.into(),
-                is_in_memory,
-                max_length: (small_files.as_deref() == Some(path)).then_some(MAX_SMALL_FILE),
-                scratch: if path.starts_with(&private) { own.scratch.clone() } else { None },
-                node: self.clone(),
-                writer: writer.clone(),
-                reported_at: Mutex::default(),
-            }))
-        };
-        let mut volumes = Vec::new();
-        for preopen in &files.preopens {
-            let mut mounted_files = Vec::new();
-            for point in files.mount_points.iter().filter(|point| point.preopen == preopen.guest) {
-                let file = &point.file;
-                mounted_files.push(MountedFile {
-                    parent: point.parent,
-                    name: Path::new(&file.guest).file_name().unwrap_or_default().into(),
-                    source: volume(sampan_util::file::parent(&file.host), file.read_only, Vec::new())?,
-                    source_name: file.host.file_name().unwrap_or_default().into(),
-                });
-            }
-            volumes.push(volume(&preopen.host, preopen.read_only, mounted_files)?);
+    /// When the directory does not exist any more.
+    pub(super) fn mount(&self, path: &Path, entry: &Entry, gate: &Arc<Gate>) -> io::Result<Arc<Volume>> {
+        let metadata = Metadata::from(rustix::fs::stat(path)?);
+        if !metadata.is_directory() {
+            return Err(io::Error::other("it is no longer a directory"));
         }
-        Ok(volumes.into())
+        let is_in_memory = crate::system::is_in_memory(path);
+        let is_small = self.own.small_files.as_deref() == Some(path);
+        let is_private = path.starts_with(&self.own.directory);
+        let provider = if is_private || is_small {
+            Provider::Container
+        } else if entry.is_of_machine {
+            Provider::Machine
+        } else {
+            Provider::Node
+        };
+        Ok(Arc::new(Volume {
+            threads: self.threads.clone(),
+            read_only: entry.read_only,
+            user: self.user.clone(),
+            provider,
+            id: metadata.id,
+            is_local: is_in_memory || metadata.id.0 == fs::metadata(&self.own.directory)?.dev(),
+            quota: self.node.quota_at(path),
+            gate: gate.clone(),
+            path: path.into(),
+            is_in_memory,
+            max_length: is_small.then_some(MAX_SMALL_FILE),
+            scratch: if is_private { self.own.scratch.clone() } else { None },
+            node: self.node.clone(),
+            writer: self.writer.clone(),
+            reported_at: Mutex::default(),
+        }))
     }
 }
 
 impl Volume {
     /// Whether opening its directory cannot hang.
     pub(crate) fn is_local(&self) -> bool {
-        self.local_device.is_some()
+        self.is_local
+    }
+
+    /// Whether it is the container's own, and ends with it.
+    pub(super) fn is_private(&self) -> bool {
+        self.provider == Provider::Container
+    }
+
+    pub(super) fn medium(&self) -> Medium {
+        if self.is_in_memory { Medium::Memory } else { Medium::Disk }
+    }
+
+    /// Whether the container's user has the rights of the owner of a file here.
+    pub(super) fn owns(&self, file: &Metadata) -> bool {
+        self.user.owns(file, self.provider)
+    }
+
+    /// Succeeds if the container's user has all the `wanted` permissions on a file here.
+    pub(super) fn check_access(&self, file: &Metadata, wanted: u32) -> io::Result<()> {
+        self.user.check_access(file, wanted, self.provider)
+    }
+
+    /// Whether new files need another owner or group than the node's, and can get it.
+    pub(super) fn has_other_user(&self) -> bool {
+        self.user.is_node_root() && (self.user.id, self.user.group) != (0, 0)
     }
 
     /// Its size and the bytes in use, if the size is enforced. Blocking.
@@ -198,8 +212,11 @@ impl Volume {
         self.quota.as_ref().map(|quota| (quota.limit().bytes, quota.change().used()))
     }
 
-    /// Must be called before a change of a name, and before a file is opened for writing.
+    /// Must be called before a change of a name or of metadata, and before a file is opened for writing.
     pub(super) fn begin_change(&self) -> io::Result<()> {
+        if self.read_only {
+            return Err(rustix::io::Errno::ROFS.into());
+        }
         self.scratch.as_ref().map_or(Ok(()), |scratch| scratch.begin_change())
     }
 

@@ -22,7 +22,8 @@ pub(crate) struct InstanceContext<'a> {
     launch: &'a Arc<Launch>,
     account: InstanceAccount,
     /// Its WASI context, without environment and directories: a component gets those when it asks for them.
-    pub wasi: WasiCtxBuilder,
+    wasi: WasiCtxBuilder,
+    pub streams: Stdio,
 }
 
 impl<'a> InstanceContext<'a> {
@@ -37,11 +38,8 @@ impl<'a> InstanceContext<'a> {
         let mut wasi = WasiCtxBuilder::new();
         wasi.args(launch.arguments())
             .max_random_size(wasmtime_wasi::random::DEFAULT_MAX_SIZE.min(largest_copy))
-            .initial_cwd(launch.working_dir())
-            .stdin(streams.stdin)
-            .stdout(streams.stdout)
-            .stderr(streams.stderr);
-        Self { container, host, launch, account, wasi }
+            .initial_cwd(launch.working_dir());
+        Self { container, host, launch, account, wasi, streams }
     }
 
     /// The store of a component.
@@ -49,8 +47,10 @@ impl<'a> InstanceContext<'a> {
     /// # Errors
     /// When the engine has no fuel (a bug of this program).
     pub(crate) fn into_store(mut self, engine: &wasmtime::Engine) -> wasmtime::Result<Store<Guest>> {
+        let Stdio { stdin, stdout, stderr } = self.streams.clone();
         let guest = Guest::new(
-            self.wasi.build(),
+            self.wasi.stdin(stdin).stdout(stdout).stderr(stderr).build(),
+            self.streams,
             self.container.clone(),
             self.host,
             self.launch.clone(),
@@ -87,8 +87,12 @@ fn limited_store<T: Accounted>(
     Ok(store)
 }
 
-async fn core(pre: &wasmtime::InstancePre<CoreGuest>, start: InstanceContext<'_>) -> wasmtime::Result<()> {
-    let (wasi, files) = CoreFiles::with_context(start.wasi, start.launch).await?;
+async fn core(
+    pre: &wasmtime::InstancePre<CoreGuest>,
+    mut start: InstanceContext<'_>,
+) -> wasmtime::Result<()> {
+    let files = CoreFiles::new(start.launch, start.streams).await?;
+    let wasi = start.wasi.envs(start.launch.environment()).build_p1();
     let guest = CoreGuest { wasi, files, account: start.account };
     let mut store = limited_store(pre.module().engine(), guest, start.container)?;
     let instance = pre.instantiate_async(&mut store).await?;

@@ -41,6 +41,7 @@ use crate::container::calls::Depth;
 use crate::container::{Container, Launch};
 use crate::net::PodNet;
 use crate::net::exchanges::Exchange;
+use crate::stdio::Stdio;
 
 /// The versions of WASI 0.2 and 0.3 that wasmtime's linker defines.
 pub(crate) const P2_VERSION: &str = "0.2.12";
@@ -59,8 +60,7 @@ pub(crate) fn host_panic(payload: &(dyn Any + Send)) -> String {
 pub(crate) struct Guest {
     wasi: WasiCtx,
     table: ResourceTable,
-    /// Its open files. They are dropped after the table, whose entries share them.
-    pub files: Files,
+    files: Files,
     http: WasiHttpCtx,
     /// What it was started with.
     pub launch: Arc<Launch>,
@@ -89,6 +89,7 @@ impl Guest {
     #[must_use]
     pub(crate) fn new(
         wasi: WasiCtx,
+        streams: Stdio,
         container: Arc<Container>,
         host: Option<Arc<HostState>>,
         launch: Arc<Launch>,
@@ -106,7 +107,7 @@ impl Guest {
         Self {
             wasi,
             table,
-            files: Files::default(),
+            files: Files::new(streams),
             http: WasiHttpCtx::new(),
             launch,
             host,
@@ -159,6 +160,10 @@ impl Accounted for Guest {
     fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable) {
         (&mut self.account, &mut self.table)
     }
+
+    fn open_files(&mut self) -> usize {
+        self.count_files()
+    }
 }
 
 impl WasiView for Guest {
@@ -177,7 +182,7 @@ impl WasiHttpView for Guest {
 pub(crate) struct CoreGuest {
     /// Preview 1.
     pub wasi: WasiP1Ctx,
-    /// Its open files. They are dropped after the context, whose entries share them.
+    /// Its open files.
     pub files: CoreFiles,
     /// What it holds.
     pub account: InstanceAccount,
@@ -186,6 +191,10 @@ pub(crate) struct CoreGuest {
 impl Accounted for CoreGuest {
     fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable) {
         (&mut self.account, self.wasi.ctx().table)
+    }
+
+    fn open_files(&mut self) -> usize {
+        self.files.count()
     }
 }
 

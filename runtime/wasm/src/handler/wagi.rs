@@ -96,7 +96,8 @@ impl Wagi {
         let launch = Arc::new(launch);
         let output = MemoryOutputPipe::new(limit);
         let mut start = component.start(&launch, account);
-        start.wasi.stdin(MemoryInputPipe::new(body)).stdout(output.clone());
+        start.streams.stdin = Arc::new(MemoryInputPipe::new(body));
+        start.streams.stdout = Arc::new(output.clone());
         let RunMode::Command(pre) = &component.program.fastest().run else {
             wasmtime::bail!("the component is not a command");
         };

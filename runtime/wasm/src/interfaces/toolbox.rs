@@ -2,6 +2,7 @@
 //! affects only the guest's own container.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use wasmtime::Result;
@@ -10,7 +11,7 @@ use self::bindings::sampan::toolbox::container::{self, Facts, Mount, Tls};
 use super::wit_error;
 use crate::container::Container;
 use crate::container::commands::MAIN;
-use crate::fs::{Preopen, Volume};
+use crate::fs::{User, Volume};
 use crate::guest::Guest;
 use crate::outgoing::NextRequest;
 use crate::outgoing::tls::Settings;
@@ -25,17 +26,14 @@ pub(super) mod bindings {
     });
 }
 
-/// The user of a container with `runAsNonRoot` and without `runAsUser`.
-const NOBODY: i64 = 65_534;
-
 fn facts(container: &Container) -> io::Result<Facts> {
-    let identity = &container.config.linux;
+    let user = User::of(&container.config.linux);
     let uptime = container.started_at().and_then(|start| start.elapsed().ok());
     let main = (MAIN, container.launched()?.command_line());
     Ok(Facts {
-        user: identity.user.unwrap_or(if identity.not_as_root { NOBODY } else { 0 }),
-        group: identity.group.unwrap_or(0),
-        groups: identity.groups.clone(),
+        user: user.id.into(),
+        group: user.group.into(),
+        groups: user.groups.into_iter().map(i64::from).collect(),
         addresses: container.net.addresses().iter().map(ToString::to_string).collect(),
         uptime: uptime.unwrap_or_default().as_secs(),
         memory_limit: container.account.limit(),
@@ -45,13 +43,13 @@ fn facts(container: &Container) -> io::Result<Facts> {
 }
 
 /// `None` if the directory has been removed. Blocking.
-fn mount((directory, volume): (&Preopen, &Arc<Volume>)) -> Option<Mount> {
-    let disk = sampan_util::disk::DiskUsage::of(&directory.host).ok()?;
+fn mount((path, volume): (&Path, &Arc<Volume>)) -> Option<Mount> {
+    let disk = sampan_util::disk::DiskUsage::of(&volume.path).ok()?;
     let (size, used) = volume.usage().unwrap_or((disk.capacity, disk.used));
     Some(Mount {
-        path: directory.guest.clone(),
-        read_only: directory.read_only,
-        in_memory: crate::system::is_in_memory(&directory.host),
+        path: path.to_str()?.to_owned(),
+        read_only: volume.read_only,
+        in_memory: volume.is_in_memory,
         size,
         used,
         available: disk.available.min(size.saturating_sub(used)),
@@ -80,11 +78,7 @@ impl container::Host for Guest {
 
     async fn mounts(&mut self) -> Result<Vec<Mount>> {
         let launch = self.container().launched()?.clone();
-        Ok(launch
-            .blocking(|launch| {
-                Ok(launch.files.preopens.iter().zip(launch.volumes.iter()).filter_map(mount).collect())
-            })
-            .await?)
+        Ok(launch.blocking(|launch| Ok(launch.tree.volumes().filter_map(mount).collect())).await?)
     }
 
     async fn end(&mut self, number: u32, signal: u8) -> Result<bool> {

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::ClientConfig;
 use super::tls::{Settings, TlsConfigError};
 use crate::account::FileThreads;
 use crate::account::heap::Owner;
-use crate::fs::{MaterialisedFiles, Volume, inside};
+use crate::fs::{Tree, inside};
 
 const SERVICE_ACCOUNT_CA: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
 /// The maximum size of a file, and of all files in one directory.
@@ -46,8 +46,7 @@ pub(crate) struct Certificates {
 
 /// The container's files, and the paths in its variables.
 struct Sources {
-    files: MaterialisedFiles,
-    volumes: Arc<[Arc<Volume>]>,
+    tree: Arc<Tree>,
     file: Option<PathBuf>,
     directories: Vec<PathBuf>,
 }
@@ -66,15 +65,14 @@ impl Certificates {
     pub(crate) fn new(
         variable: impl Fn(&str) -> Option<String>,
         working_dir: &str,
-        files: MaterialisedFiles,
-        volumes: Arc<[Arc<Volume>]>,
+        tree: Arc<Tree>,
         threads: FileThreads,
     ) -> Self {
         let path = |path: &str| if path.is_empty() { None } else { Some(Path::new(working_dir).join(path)) };
         let file = variable("SSL_CERT_FILE").as_deref().and_then(path);
         let directories = variable("SSL_CERT_DIR").unwrap_or_default().split(':').filter_map(path).collect();
         Self {
-            sources: Arc::new(Sources { files, volumes, file, directories }),
+            sources: Arc::new(Sources { tree, file, directories }),
             threads,
             api_server: variable("KUBERNETES_SERVICE_HOST"),
             defaults: Mutex::default(),
@@ -161,11 +159,11 @@ impl Sources {
     }
 
     fn add_directory(&self, path: &Path, authorities: &mut Authorities) -> io::Result<()> {
-        let Some(directory) = inside::directory(&self.files, &self.volumes, path)? else { return Ok(()) };
+        let Some(directory) = inside::directory(&self.tree, path)? else { return Ok(()) };
         let mut bytes = 0;
         for (count, name) in inside::names(&directory)?.enumerate() {
             let pem = match self.read(&path.join(name?)) {
-                // A link that leads out of its mount.
+                // A file that the container's user may not read.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Vec::new(),
                 read => read?.unwrap_or_default(),
             };
@@ -181,8 +179,7 @@ impl Sources {
 
     /// Reads a regular file of the container; `None` if there is none. Blocking.
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
-        let (mount, rest) = inside::mount(&self.files, &self.volumes, path)?;
-        inside::read(&mount, &rest.to_string_lossy(), MAX_BYTES)
+        inside::read(&self.tree.open_root()?, path, MAX_BYTES)
     }
 }
 

@@ -22,7 +22,7 @@ use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use super::pool::{Accounting, IDLE_TIMEOUT, MAX_IDLE};
 use super::*;
 use crate::account::Payer;
-use crate::fs::{MaterialisedFiles, Preopen, Volumes};
+use crate::fs::Volumes;
 use crate::net::{HostNetwork, PodConnectivity, Transport};
 
 /// The address of the name `upstream`.
@@ -104,16 +104,13 @@ impl Node {
         };
         let variable =
             |name: &str| variables.iter().find(|(own, _)| *own == name).map(|(_, v)| (*v).to_owned());
-        let mut files = MaterialisedFiles::default();
-        files.preopens.push(Preopen { host: self.root.path().into(), guest: "/".into(), read_only: true });
         Client {
             net: Arc::new(PodNet::new(&config, self.clone())),
             proxies: Proxies::from_variables(variable),
             certificates: Certificates::new(
                 variable,
                 "/etc",
-                files.clone(),
-                Arc::<Volumes>::default().mount_all_for_test(&files),
+                Arc::<Volumes>::default().tree_for_test(self.root.path()),
                 crate::account::FileThreads::new().unwrap(),
             ),
             pool: Pool::new(self.clone(), self.ended.clone()),

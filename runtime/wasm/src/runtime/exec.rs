@@ -1,6 +1,7 @@
 //! Runs commands in running containers: other programs with the container's files, network and limits.
 
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -194,8 +195,8 @@ impl Inner {
             let terminal = wasmtime_wasi::cli::IsTerminal::is_terminal(&stdin);
             // A terminal has only one output stream.
             let stderr = if terminal { &outputs.stdout } else { &outputs.stderr };
-            let output = |pipe: &Pipe| Box::new(PipeStream::new(pipe.clone(), terminal));
-            let streams = Stdio { stdin, stdout: output(&outputs.stdout), stderr: output(stderr) };
+            let output = |pipe: &Pipe| Arc::new(PipeStream::new(pipe.clone(), terminal));
+            let streams = Stdio { stdin: Arc::new(stdin), stdout: output(&outputs.stdout), stderr: output(stderr) };
             let ended = match &program.run {
                 RunMode::Command(pre) => tokio::select! {
                     ended = command::call(&container, linked.host.clone(), pre, &launch, streams) => match ended {
@@ -249,7 +250,7 @@ impl Inner {
         for found_at in paths {
             let path = found_at.clone();
             let read = surroundings.blocking(move |launch| {
-                let found = file::read(&launch.files, &launch.volumes, launch.working_dir(), &path)?;
+                let found = file::read(&launch.tree, &Path::new(launch.working_dir()).join(path))?;
                 Ok::<_, std::io::Error>(found.map(|found| match found {
                     Executable::Module(module) => Ok((Digest::of(&module), module)),
                     Executable::Script(interpreter) => Err(interpreter),

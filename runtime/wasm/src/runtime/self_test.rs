@@ -111,6 +111,7 @@ fn container(image_id: String) -> ContainerConfig {
         args: Vec::new(),
         env: Vec::new(),
         working_dir: None,
+        host_mounts: Vec::new(),
         mounts: Vec::new(),
         devices: Vec::new(),
         resources: Default::default(),

@@ -176,8 +176,10 @@ impl Inner {
         let read_only_root = config.read_only_root;
         let pod = pod.clone();
         let sub_paths = config.sub_paths.clone();
-        let inspected =
-            threads.run(move || Ok((plan_mounts(&mounts, &sub_paths, read_only_root), NameFiles::of(&pod))));
+        let host_mounts = config.host_mounts.clone();
+        let inspected = threads.run(move || {
+            Ok((plan_mounts(&mounts, &sub_paths, &host_mounts, read_only_root), NameFiles::of(&pod)))
+        });
         let Ok(inspected) = tokio::time::timeout(INSPECT_TIMEOUT, inspected).await else {
             self.abandoned.add(workload, &threads, Instant::now());
             return Err(RuntimeError::TimedOut { what: "inspecting the container's mounts".to_owned() });
@@ -509,7 +511,12 @@ enum Transition {
 /// Resolves the mounts' host paths and finds out their types, then plans the files. Blocking.
 ///
 /// No link on such a path is followed later: a container that has a whole volume could replace a `subPath` by one.
-fn plan_mounts(mounts: &[Mount], sub_paths: &[PathBuf], read_only_root: bool) -> Result<Plan, MountError> {
+fn plan_mounts(
+    mounts: &[Mount],
+    sub_paths: &[PathBuf],
+    host_mounts: &[String],
+    read_only_root: bool,
+) -> Result<Plan, MountError> {
     let mut kinds = Vec::with_capacity(mounts.len());
     for mount in mounts {
         let inaccessible = |source| MountError::Inaccessible { path: mount.host_path.clone(), source };
@@ -519,7 +526,7 @@ fn plan_mounts(mounts: &[Mount], sub_paths: &[PathBuf], read_only_root: bool) ->
         }
         kinds.push((Mount { host_path, ..mount.clone() }, kind(&mount.host_path)?));
     }
-    Ok(plan(&kinds, read_only_root)?)
+    Ok(plan(&kinds, host_mounts, read_only_root)?)
 }
 
 fn kind(path: &Path) -> Result<Kind, MountError> {

@@ -5,17 +5,20 @@ mod pipe;
 mod stdin;
 pub(crate) mod terminal;
 
-use wasmtime_wasi::cli::StdoutStream;
+use std::sync::Arc;
+
+use wasmtime_wasi::cli::{StdinStream, StdoutStream};
 
 pub(crate) use self::pipe::Pipe;
 pub(crate) use self::stdin::Stdin;
 
 /// The standard streams of an instance.
+#[derive(Clone)]
 pub(crate) struct Stdio {
     /// Standard input.
-    pub stdin: Stdin,
+    pub stdin: Arc<dyn StdinStream + Sync>,
     /// Standard output.
-    pub stdout: Box<dyn StdoutStream + Sync>,
+    pub stdout: Arc<dyn StdoutStream + Sync>,
     /// Standard error.
-    pub stderr: Box<dyn StdoutStream + Sync>,
+    pub stderr: Arc<dyn StdoutStream + Sync>,
 }

@@ -1,18 +1,17 @@
 //! All that the WebAssembly host does differently on Linux and on the portable side (`sampan_util::system`).
 //!
-//! The portable side refuses network namespaces, GPIO and I²C by name. On both sides, files of containers are opened by
-//! `cap-primitives`, which chooses its own system calls.
+//! The portable side refuses network namespaces, GPIO and I²C by name.
 
 #[cfg(target_os = "linux")]
 mod linux;
 mod portable;
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use cap_primitives::fs::FollowSymlinks;
-use rustix::fs::FileType;
+use rustix::fs::OFlags;
 use socket2::{Domain, Socket};
 
 /// Whether file systems usually take names for the same that differ in case or in Unicode normalisation. It does not
@@ -45,9 +44,11 @@ sampan_util::by_system! {
 
     /// Opens a directory to look up its entries. Fails if there is a link on its absolute path.
     pub(crate) fn open_without_links(directory: &Path) -> io::Result<File>;
-    /// The type of an entry below a directory, if the kernel finds it without a disk or another file system. Fails with
-    /// `NotFound` only if the entry is known not to exist.
-    pub(crate) fn cached_file_type(directory: &File, path: &Path, links: FollowSymlinks, medium: Medium) -> io::Result<FileType>;
+    /// Opens a directory of a directory to look up its entries. Fails if the entry is a link.
+    pub(crate) fn open_subdirectory(directory: &File, name: &OsStr) -> io::Result<File>;
+    /// Opens an entry of a directory for its metadata and its entries, without following a link. Fails with `WouldBlock`
+    /// unless the kernel needs neither a disk nor another file system for that.
+    pub(crate) fn open_cached(directory: &File, name: &OsStr, flags: OFlags, medium: Medium) -> io::Result<File>;
     /// Reads as much as the kernel has in memory; fails if that is nothing, or if it cannot tell.
     pub(crate) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// A file that does not block, and gives an event of inotify whenever a directory, or one in it, is listed.

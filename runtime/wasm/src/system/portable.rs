@@ -1,18 +1,23 @@
 //! The portable side. The functions are documented where they are declared, in the parent module.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::num::NonZeroU32;
 use std::path::Path;
 
-use cap_primitives::fs::FollowSymlinks;
-use rustix::fs::FileType;
+use rustix::fs::{Mode, OFlags};
 use socket2::{Domain, Socket};
 
 use super::I2cMessage;
 
 /// The scheduling priority of guests' threads: that of other threads on macOS is 31.
 const GUEST_PRIORITY: i32 = 31 - sampan_engine::NICE;
+/// How a directory is opened that need not be readable.
+#[cfg(target_os = "linux")]
+const SEARCH_ONLY: OFlags = OFlags::PATH;
+#[cfg(not(target_os = "linux"))]
+const SEARCH_ONLY: OFlags = OFlags::RDONLY;
 
 /// In POSIX, a nice value is that of the whole process, so this sets the scheduling priority. It has no effect on Linux,
 /// where that is 0 for all ordinary threads.
@@ -55,17 +60,17 @@ pub(super) fn watch_listings(_: &Path) -> io::Result<File> {
 }
 
 pub(super) fn open_without_links(directory: &Path) -> io::Result<File> {
-    let open = |parent, name| cap_primitives::fs::open_dir_nofollow(&parent, Path::new(name));
+    let open = |parent, name| open_subdirectory(&parent, name);
     directory.strip_prefix("/").map_err(io::Error::other)?.iter().try_fold(File::open("/")?, open)
 }
 
-pub(super) fn cached_file_type(
-    _: &File,
-    _: &Path,
-    _: FollowSymlinks,
-    _: super::Medium,
-) -> io::Result<FileType> {
-    Err(io::ErrorKind::Unsupported.into())
+pub(super) fn open_subdirectory(directory: &File, name: &OsStr) -> io::Result<File> {
+    let flags = SEARCH_ONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(directory, name, flags, Mode::empty())?.into())
+}
+
+pub(super) fn open_cached(_: &File, _: &OsStr, _: OFlags, _: super::Medium) -> io::Result<File> {
+    Err(io::ErrorKind::WouldBlock.into())
 }
 
 pub(super) fn read_cached(_: &File, _: &mut [u8], _: u64) -> io::Result<usize> {

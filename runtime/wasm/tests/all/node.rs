@@ -257,6 +257,7 @@ pub(crate) fn container(image_id: &str) -> ContainerConfig {
         args: vec![],
         env: vec![],
         working_dir: None,
+        host_mounts: Vec::new(),
         mounts: vec![],
         devices: vec![],
         resources: ContainerResources::default(),

@@ -10,9 +10,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use sampan_resources::{Lease, Share};
 use wasmtime::StoreContextMut;
-use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::p2::bindings::sockets::udp::{IncomingDatagramStream, OutgoingDatagramStream};
-use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, ReaddirIterator};
+use wasmtime_wasi::p2::{DynInputStream, DynOutputStream};
 use wasmtime_wasi::sockets;
 
 use super::{Accounted, InstanceAccount};
@@ -22,7 +21,7 @@ use crate::account::{DESCRIPTOR_BYTES, Shortage};
 const CENSUS_INTERVAL: (u64, u64) = (64, 256);
 /// How many entries of wasmtime's table of asynchronous state a stream of WASI 0.3 and its result have.
 const ENTRIES_PER_STREAM: u64 = 6;
-/// What a file's stream or a directory's listing is assumed to buffer: other threads allocate that, uncounted.
+/// What a file's stream is assumed to buffer: other threads allocate that, uncounted.
 const READ_BUFFER_BYTES: u64 = 64 << 10;
 
 /// The descriptors of an instance.
@@ -90,7 +89,6 @@ struct Census {
     /// Streams, which keep a descriptor open after its handle was dropped.
     streams: u64,
     inputs: u64,
-    listings: u64,
 }
 
 impl Census {
@@ -104,10 +102,7 @@ impl Census {
             || resource.is::<OutgoingDatagramStream>()
         {
             self.streams += 1;
-        } else if resource.is::<ReaddirIterator>() {
-            self.listings += 1;
-        } else if resource.is::<Descriptor>()
-            || resource.is::<wasmtime_wasi::p2::TcpSocket>()
+        } else if resource.is::<wasmtime_wasi::p2::TcpSocket>()
             || resource.is::<wasmtime_wasi::p2::UdpSocket>()
             || resource.is::<sockets::TcpSocket>()
             || resource.is::<sockets::UdpSocket>()
@@ -123,14 +118,15 @@ impl Census {
 
     /// How many read buffers there may be beyond those of the handles, standard input and a request's body.
     fn read_buffers(&self) -> u64 {
-        self.inputs.saturating_sub(self.handles + 2) + self.listings
+        self.inputs.saturating_sub(self.handles + 2)
     }
 }
 
 /// Counts what an instance has open, and returns the rest to the container's share.
 pub(super) fn census<T: Accounted>(store: &mut StoreContextMut<'_, T>) {
     let asynchronous = store.concurrent_resource_table().map_or(0, |table| table.iter_mut().count() as u64);
-    let mut census = Census { streams: asynchronous / ENTRIES_PER_STREAM, ..Census::default() };
+    let handles = store.data_mut().open_files() as u64;
+    let mut census = Census { handles, streams: asynchronous / ENTRIES_PER_STREAM, ..Census::default() };
     let (instance, resources) = store.data_mut().accounted();
     for resource in resources.iter_mut() {
         census.count(resource);

@@ -39,6 +39,9 @@ const RELIEF_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) trait Accounted: Send + 'static {
     /// Its account, and the resources that the host holds for it.
     fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable);
+
+    /// How many descriptors of files and directories it has.
+    fn open_files(&mut self) -> usize;
 }
 
 /// What an instance is for.

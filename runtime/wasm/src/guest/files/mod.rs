@@ -1,38 +1,51 @@
-//! WASI's functions for files, in place of wasmtime's, which would block the threads of all guests and count nothing.
+//! WASI's functions for files, on a container's [tree](crate::fs). wasmtime's own would keep a guest inside each preopened
+//! directory, block the threads of all guests, and count nothing.
 //!
-//! Those that open, read, write or change names use a [`Handle`]. All others remain wasmtime's, and run on the
-//! container's threads if they may block; for them each handle has an [`mod@entry`] with the same file in wasmtime's table.
+//! A [`Descriptor`] behaves alike in all versions; [`p1`], [`p2`] and [`p3`] translate arguments and results.
 
-mod entry;
-mod listing;
+mod descriptor;
+mod device;
+mod methods;
 mod p1;
 mod p2;
 mod p3;
 mod streams;
 
-use std::collections::HashMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustix::io::Errno;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
-use wasmtime_wasi::filesystem::{Descriptor, WasiFilesystem, WasiFilesystemView as _};
-use wasmtime_wasi::p2::bindings::filesystem::types;
 
-use self::entry::{Access, Thread, entry, flags_of_mount, move_to_guest_thread};
-pub(crate) use self::p1::{CoreFiles, add_to_core_linker};
-pub(crate) use self::streams::Input;
+use self::descriptor::Descriptor;
+pub(crate) use self::methods::inode;
+pub(crate) use self::p1::{CoreFiles, add_to_core_linker, errno};
+pub(crate) use self::streams::read_range;
 use super::{Guest, P2_VERSION, P3_VERSION};
-use crate::fs::{FileKind, Handle, OpenFlags};
+use crate::account::reserve_descriptor;
+use crate::fs::lock::DotLocks;
+use crate::fs::{FileId, Handle, OpenFlags};
+use crate::stdio::Stdio;
 
-/// A component's handles.
-#[derive(Default)]
+/// A method's receiver.
+type Receiver = Resource<Descriptor>;
+
+/// What a component has beside the descriptors in its table.
 pub(crate) struct Files {
-    /// By the numbers of their resources.
-    open: HashMap<u32, Arc<Handle>>,
+    streams: Stdio,
+    locks: DotLocks,
     /// Its preopened directories. They are opened when it first asks for them, which many requests never do.
-    preopens: Vec<Arc<Handle>>,
+    preopens: Vec<(String, Descriptor)>,
+    /// The file that it has synced last.
+    synced: Option<FileId>,
+}
+
+impl Files {
+    pub(crate) fn new(streams: Stdio) -> Self {
+        Self { streams, locks: DotLocks::default(), preopens: Vec::new(), synced: None }
+    }
 }
 
 /// Replaces the functions of WASI 0.2 and 0.3.
@@ -52,8 +65,7 @@ pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
 /// # Errors
 /// As above.
 pub(crate) fn define_2023_10_18(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
-    types::add_to_linker_instance::<_, WasiFilesystem>(instance, Guest::filesystem)?;
-    define_descriptor(instance)?;
+    define_resource::<Descriptor>(instance, "descriptor")?;
     p2::define(instance)?;
     p2::define_open_with_modes(instance)
 }
@@ -67,185 +79,83 @@ fn common<'a>(linker: &'a mut Linker<Guest>, version: &str) -> wasmtime::Result<
         },
     )?;
     let mut types = linker.instance(&format!("wasi:filesystem/types@{version}"))?;
-    define_descriptor(&mut types)?;
+    define_resource::<Descriptor>(&mut types, "descriptor")?;
     Ok(types)
 }
 
-fn define_descriptor(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
-    types.resource("descriptor", ResourceType::host::<Descriptor>(), |mut store, rep| {
-        store.data_mut().remove_handle(rep)
+fn define_resource<T: Send + 'static>(
+    types: &mut LinkerInstance<'_, Guest>,
+    name: &str,
+) -> wasmtime::Result<()> {
+    types.resource(name, ResourceType::host::<T>(), |mut store, number| {
+        store.data_mut().table.delete(Resource::<T>::new_own(number))?;
+        Ok(())
     })
 }
 
 impl Guest {
-    /// Gives the guest its preopened directories, with their paths.
-    async fn directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
-        let launch = self.launch.clone();
+    /// How many files it keeps open.
+    pub(super) fn count_files(&mut self) -> usize {
+        let locked = self.files.locks.count();
+        self.open_handles().count() + locked
+    }
+
+    fn open_handles(&mut self) -> impl Iterator<Item = &Arc<Handle>> {
+        self.table.iter_mut().filter_map(|entry| entry.downcast_ref::<Descriptor>()?.handle())
+    }
+
+    fn descriptor(&self, resource: &Receiver) -> wasmtime::Result<Descriptor> {
+        Ok(self.table.get(resource)?.clone())
+    }
+
+    async fn open_preopens(&mut self) -> io::Result<()> {
         if self.files.preopens.is_empty() {
-            self.files.preopens = launch.open_directories().await?;
+            self.files.preopens = Descriptor::preopens(&self.launch).await?;
         }
-        let mut directories = Vec::new();
-        for (preopen, handle) in launch.files.preopens.iter().zip(self.files.preopens.clone()) {
-            let flags = flags_of_mount(&handle);
-            directories.push((self.add_handle(handle, flags)?, preopen.guest.clone()));
-        }
-        Ok(directories)
-    }
-
-    /// Lets wasmtime's next call on a descriptor run on this thread, if it cannot block. Then returns the entry that
-    /// [`Self::restore_entry`] must put back.
-    fn allow_in_place(
-        &mut self,
-        this: &Receiver,
-        access: Access<'_>,
-    ) -> wasmtime::Result<Option<(u32, Descriptor)>> {
-        let handle = self.handle(this)?;
-        Ok(match access.thread(&handle) {
-            Thread::Guest => Some((this.rep(), move_to_guest_thread(self.table().get_mut(this)?, &handle)?)),
-            Thread::Files => None,
-        })
-    }
-
-    fn restore_entry(&mut self, (number, entry): (u32, Descriptor)) -> wasmtime::Result<()> {
-        *self.table().get_mut(&Receiver::new_borrow(number))? = entry;
         Ok(())
     }
 
-    fn handle(&self, descriptor: &Resource<Descriptor>) -> wasmtime::Result<Arc<Handle>> {
-        self.files
-            .open
-            .get(&descriptor.rep())
-            .cloned()
-            .ok_or_else(|| wasmtime::Error::msg("unknown file descriptor"))
+    /// Its root directory.
+    pub(crate) async fn root_directory(&mut self) -> io::Result<Arc<Handle>> {
+        self.open_preopens().await?;
+        let (_, root) = self.files.preopens.first().ok_or(Errno::NOENT)?;
+        root.directory().cloned()
     }
 
-    /// Removes a descriptor. The handle is dropped last, since it decides where the file is closed.
-    fn remove_handle(&mut self, number: u32) -> wasmtime::Result<()> {
-        self.table().delete(Resource::<Descriptor>::new_own(number))?;
-        self.files.open.remove(&number);
-        Ok(())
-    }
-
-    /// Gives the guest a file that was opened with these flags.
-    fn add_handle(
-        &mut self,
-        handle: Arc<Handle>,
-        flags: OpenFlags,
-    ) -> wasmtime::Result<Resource<Descriptor>> {
-        let resource = self.table().push(entry(&handle, flags)?)?;
-        self.files.open.insert(resource.rep(), handle);
-        Ok(resource)
+    /// Gives the guest its preopened directories, with their names.
+    async fn directories(&mut self) -> wasmtime::Result<Vec<(Receiver, String)>> {
+        self.open_preopens().await?;
+        let preopens = self.files.preopens.iter().cloned();
+        preopens.map(|(name, directory)| Ok((self.table.push(directory)?, name))).collect()
     }
 }
 
-/// The handle, unless it is a directory: then the error.
-fn not_directory(handle: Arc<Handle>, error: Errno) -> io::Result<Arc<Handle>> {
-    if handle.kind == FileKind::Directory { Err(error.into()) } else { Ok(handle) }
+/// Begins `open-at`. The caller puts the result into the table.
+fn open_at(
+    store: &mut StoreContextMut<'_, Guest>,
+    this: &Receiver,
+    path: String,
+    flags: OpenFlags,
+) -> wasmtime::Result<impl Future<Output = io::Result<Descriptor>> + use<>> {
+    let is_allowed = reserve_descriptor(store);
+    let directory = store.data().descriptor(this)?;
+    let streams = store.data().files.streams.clone();
+    Ok(async move {
+        if !is_allowed {
+            // There is no error code for too many open files.
+            return Err(Errno::NOMEM.into());
+        }
+        directory.open(relative(path)?, flags, &streams).await
+    })
 }
 
-/// Defines, for the bindings of one version, the conversions of errors and flags, and the operations on names.
-macro_rules! for_version {
-    () => {
-        /// wasmtime reports some errors as `io` that programs must tell apart.
-        pub(super) fn code(error: std::io::Error) -> types::ErrorCode {
-            match error.kind() {
-                std::io::ErrorKind::CrossesDevices => types::ErrorCode::CrossDevice,
-                std::io::ErrorKind::ReadOnlyFilesystem => types::ErrorCode::ReadOnly,
-                std::io::ErrorKind::QuotaExceeded => types::ErrorCode::Quota,
-                _ => error.into(),
-            }
-        }
-
-        pub(super) fn open_flags(
-            lookup: types::PathFlags,
-            open: types::OpenFlags,
-            access: types::DescriptorFlags,
-        ) -> Result<crate::fs::OpenFlags, types::ErrorCode> {
-            use types::DescriptorFlags as Access;
-            if access.intersects(Access::FILE_INTEGRITY_SYNC | Access::DATA_INTEGRITY_SYNC | Access::REQUESTED_WRITE_SYNC) {
-                return Err(types::ErrorCode::Unsupported);
-            }
-            Ok(crate::fs::OpenFlags {
-                read: access.contains(Access::READ),
-                write: access.contains(Access::WRITE),
-                create: open.contains(types::OpenFlags::CREATE),
-                exclusive: open.contains(types::OpenFlags::EXCLUSIVE),
-                truncate: open.contains(types::OpenFlags::TRUNCATE),
-                directory: open.contains(types::OpenFlags::DIRECTORY),
-                follow: lookup.contains(types::PathFlags::SYMLINK_FOLLOW),
-            })
-        }
-
-        fn define_changes(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
-            change(instance, "set-size", |_, (this, size): (Receiver, u64)| {
-                Ok((this, operation(move |file| file.resize(size))))
-            })?;
-            change(instance, "create-directory-at", |_, (this, path): (Receiver, String)| {
-                Ok((this, operation(move |directory| directory.create_directory(path.as_ref()))))
-            })?;
-            change(instance, "remove-directory-at", |_, (this, path): (Receiver, String)| {
-                Ok((this, operation(move |directory| directory.remove_directory(path.as_ref()))))
-            })?;
-            change(instance, "unlink-file-at", |_, (this, path): (Receiver, String)| {
-                Ok((this, operation(move |directory| directory.remove_file(path.as_ref()))))
-            })?;
-            change(instance, "symlink-at", |_, (this, target, path): (Receiver, String, String)| {
-                Ok((this, operation(move |directory| directory.symlink(target.as_ref(), path.as_ref()))))
-            })?;
-            change(instance, "rename-at", |guest, (this, path, to, new): (Receiver, String, Receiver, String)| {
-                let to = guest.handle(&to)?;
-                Ok((this, operation(move |directory| directory.rename(path.as_ref(), &to, new.as_ref()))))
-            })?;
-            type Link = (Receiver, types::PathFlags, String, Receiver, String);
-            change(instance, "link-at", |guest, (this, lookup, path, to, new): Link| {
-                let to = guest.handle(&to)?;
-                if lookup.contains(types::PathFlags::SYMLINK_FOLLOW) {
-                    return Ok((this, operation(|_| Err(Errno::INVAL.into()))));
-                }
-                Ok((this, operation(move |directory| directory.link(path.as_ref(), &to, new.as_ref()))))
-            })
-        }
-
-        fn links(lookup: types::PathFlags) -> cap_primitives::fs::FollowSymlinks {
-            cap_primitives::fs::FollowSymlinks::follow(lookup.contains(types::PathFlags::SYMLINK_FOLLOW))
-        }
-
-        fn define_others(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
-            use super::Access::{Metadata, MetadataAt, Other};
-            use types::{Advice, NewTimestamp as Time, PathFlags};
-            delegate!(instance, advise(offset: u64, length: u64, advice: Advice), Other);
-            delegate!(instance, sync_data(), Other);
-            delegate!(instance, sync(), Other);
-            delegate!(instance, get_flags(), Metadata);
-            delegate!(instance, get_type(), Metadata);
-            delegate!(instance, set_times(accessed: Time, modified: Time), Other);
-            delegate!(instance, set_times_at(lookup: PathFlags, path: String, accessed: Time, modified: Time), Other,
-                mounted(path, lookup) => set_times(accessed, modified));
-            delegate!(instance, stat(), Metadata);
-            delegate!(instance, stat_at(lookup: PathFlags, path: String), MetadataAt(&path, links(lookup)),
-                mounted(path, lookup) => stat());
-            delegate!(instance, readlink_at(path: String), Other);
-            delegate!(instance, metadata_hash(), Metadata);
-            delegate!(instance, metadata_hash_at(lookup: PathFlags, path: String), MetadataAt(&path, links(lookup)),
-                mounted(path, lookup) => metadata_hash());
-            Ok(())
-        }
-    };
-}
-use for_version;
-
-/// A method's receiver.
-type Receiver = Resource<Descriptor>;
-/// A blocking operation on a handle.
-type Operation = Box<dyn FnOnce(&Handle) -> io::Result<()> + Send>;
-/// Turns the arguments of a method into its receiver and its operation.
-type Prepare<A> = fn(&Guest, A) -> wasmtime::Result<(Receiver, Operation)>;
-
-fn operation(call: impl FnOnce(&Handle) -> io::Result<()> + Send + 'static) -> Operation {
-    Box::new(call)
+/// A guest's path. WASI has no absolute ones: the guest's library turns them into a descriptor and the rest.
+fn relative(path: impl Into<PathBuf>) -> io::Result<PathBuf> {
+    let path = path.into();
+    if path.is_absolute() { Err(Errno::PERM.into()) } else { Ok(path) }
 }
 
 /// The name under which a method of descriptors is imported.
-fn method(name: &str) -> String {
-    format!("[method]descriptor.{}", name.replace('_', "-"))
+fn method_name(name: &str) -> String {
+    format!("[method]descriptor.{name}")
 }

@@ -2,127 +2,53 @@
 
 use std::io;
 
+use rustix::fs::FileType;
 use rustix::io::Errno;
 use wasmtime::StoreContextMut;
-use wasmtime::component::{ComponentNamedList, Lift, LinkerInstance, Resource};
-use wasmtime_wasi::filesystem::WasiFilesystemView as _;
-use wasmtime_wasi::p2::bindings::filesystem::types::{
-    self, ErrorCode, HostDescriptor, HostDirectoryEntryStream as _,
-};
-use wasmtime_wasi::p2::{DynInputStream, DynOutputStream};
+use wasmtime::component::{ComponentNamedList, Lift, LinkerInstance, Lower, Resource};
+use wasmtime_wasi::p2::bindings::filesystem::types::{self, Datetime, DescriptorType, ErrorCode};
 
-use super::streams::{CHUNK, Input, Output};
-use super::{Prepare, Receiver, for_version, method, not_directory, operation};
-use crate::account::reserve_descriptor;
-use crate::fs::Position;
+use super::methods::{for_version, method};
+use super::streams::CHUNK;
+use super::{Descriptor, Receiver, define_resource, method_name, relative};
+use crate::fs::lock::DotLocks;
+use crate::fs::{
+    FileId, FileKind, LastLink, Listed, Metadata, NewTime, OpenFlags, Position, Times, Timestamp,
+};
 use crate::guest::Guest;
 
 type Store<'a> = StoreContextMut<'a, Guest>;
-type Listing = Resource<types::DirectoryEntryStream>;
 type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
-
-/// Runs wasmtime's method; on the container's threads if it may block.
-macro_rules! delegate {
-    (
-        $instance:ident, $name:ident($($argument:ident: $type:ty),*), $access:expr
-        $(, mounted($path:ident, $lookup:ident) => $on_file:ident($($passed:ident),*))?
-    ) => {
-        $instance.func_wrap_async(
-            &method(stringify!($name)),
-            |mut store: Store<'_>, (this, $($argument,)*): (Receiver, $($type,)*)| {
-                Box::new(async move {
-                    crate::account::yield_if_due().await;
-                    let guest = store.data_mut();
-                    let threads = guest.container().threads.clone();
-                    // If a single file is mounted at the path, the method without a path is called on that file.
-                    $(
-                        let directory = guest.handle(&this)?;
-                        match directory.open_mounted(&$path, links($lookup)).await {
-                            Ok(None) => {}
-                            Err(error) => return Ok((Err(code(error)),)),
-                            Ok(Some(file)) => {
-                                let file = guest.add_handle(file, Default::default())?;
-                                let number = file.rep();
-                                let result = threads.enter(HostDescriptor::$on_file(&mut guest.filesystem(), file, $($passed),*)).await;
-                                guest.remove_handle(number)?;
-                                return match result {
-                                    Ok(value) => Ok((Ok(value),)),
-                                    Err(error) => Ok((Err(error.downcast()?),)),
-                                };
-                            }
-                        }
-                    )?
-                    let entry = guest.allow_in_place(&this, $access)?;
-                    let mut files = guest.filesystem();
-                    let call = HostDescriptor::$name(&mut files, this, $($argument),*);
-                    let result = if entry.is_some() { call.await } else { threads.enter(call).await };
-                    if let Some(entry) = entry {
-                        guest.restore_entry(entry)?;
-                    }
-                    match result {
-                        Ok(value) => Ok((Ok(value),)),
-                        Err(error) => Ok((Err(error.downcast()?),)),
-                    }
-                })
-            },
-        )?
-    };
-}
+/// The entries of a directory that the guest has not fetched yet.
+type Listing = std::vec::IntoIter<Listed>;
 
 for_version!();
 
 pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
-    define_changes(instance)?;
-    define_others(instance)?;
+    define_metadata(instance)?;
+    define_names(instance)?;
     define_data(instance)?;
-    delegate!(instance, read_directory(), super::Access::Other);
-    instance.func_wrap_async(
-        "[method]directory-entry-stream.read-directory-entry",
-        |store: Store<'_>, (listing,): (Listing,)| Box::new(next_entry(store, listing)),
-    )?;
-    instance.func_wrap_async(
-        &method("is-same-object"),
-        |mut store: Store<'_>, (this, other): (Receiver, Receiver)| {
-            Box::new(async move {
-                let threads = store.data().container().threads.clone();
-                Ok((threads.enter(store.data_mut().filesystem().is_same_object(this, other)).await?,))
-            })
+    define_listing(instance)?;
+    instance.func_wrap(
+        &method_name("is-same-object"),
+        |store: Store<'_>, (this, other): (Receiver, Receiver)| {
+            Ok((store.data().descriptor(&this)?.id() == store.data().descriptor(&other)?.id(),))
         },
     )?;
-    instance.func_wrap_async(&method("open-at"), |store: Store<'_>, arguments: Open| {
+    instance.func_wrap(
+        "filesystem-error-code",
+        |store: Store<'_>, (error,): (Resource<wasmtime::Error>,)| {
+            Ok((store.data().table.get(&error)?.downcast_ref().map(code),))
+        },
+    )?;
+    instance.func_wrap_async(&method_name("open-at"), |store: Store<'_>, arguments: Open| {
         Box::new(open_at(store, arguments))
     })
 }
 
-/// Leaves out the entries that were removed while wasmtime read the directory, for which it has kept an error.
-async fn next_entry(mut store: Store<'_>, listing: Listing) -> Lowered<Option<types::DirectoryEntry>> {
-    loop {
-        match store.data_mut().filesystem().read_directory_entry(Resource::new_borrow(listing.rep())).await {
-            Ok(entry) => return Ok((Ok(entry),)),
-            Err(error) => match error.downcast()? {
-                ErrorCode::NoEntry => {}
-                code => return Ok((Err(code),)),
-            },
-        }
-    }
-}
-
-type Open = (Receiver, types::PathFlags, String, types::OpenFlags, types::DescriptorFlags);
-
 async fn open_at(mut store: Store<'_>, (this, lookup, path, open, access): Open) -> Lowered<Receiver> {
-    let flags = match open_flags(lookup, open, access) {
-        Ok(flags) => flags,
-        Err(code) => return Ok((Err(code),)),
-    };
-    if !reserve_descriptor(&mut store) {
-        // There is no error code for too many open files.
-        return Ok((Err(ErrorCode::InsufficientMemory),));
-    }
-    let directory = store.data().handle(&this)?;
-    match directory.open_when_ready(path, flags).await {
-        Ok(opened) => Ok((Ok(store.data_mut().add_handle(opened.into(), flags)?),)),
-        Err(error) => Ok((Err(code(error)),)),
-    }
+    let opened = super::open_at(&mut store, &this, path, open_flags(lookup, open, access))?.await;
+    push(store, opened)
 }
 
 /// Defines `open-at` of the release candidate of 2023-10-18, whose last argument Spin ignores too.
@@ -139,87 +65,104 @@ pub(super) fn define_open_with_modes(instance: &mut LinkerInstance<'_, Guest>) -
     }
     type WithModes = (Receiver, types::PathFlags, String, types::OpenFlags, types::DescriptorFlags, Modes);
     instance.func_wrap_async(
-        &method("open-at"),
+        &method_name("open-at"),
         |store: Store<'_>, (this, lookup, path, open, access, _): WithModes| {
             Box::new(open_at(store, (this, lookup, path, open, access)))
         },
     )
 }
 
-/// Defines a method that makes one blocking call, and returns no value.
-fn change<A: ComponentNamedList + Lift + Send + 'static>(
+/// Defines a method that does not need the store once it has begun.
+fn define_method<A, R, F>(
     instance: &mut LinkerInstance<'_, Guest>,
     name: &str,
-    prepare: Prepare<A>,
-) -> wasmtime::Result<()> {
-    instance.func_wrap_async(&method(name), move |store: Store<'_>, arguments: A| {
-        let guest = store.data();
-        let prepared = prepare(guest, arguments).and_then(|(this, work)| Ok((guest.handle(&this)?, work)));
-        Box::new(async move {
-            let (handle, work) = prepared?;
-            Ok((handle.run(work).await.map_err(code),))
-        })
+    begin: fn(&mut Guest, A) -> wasmtime::Result<F>,
+) -> wasmtime::Result<()>
+where
+    A: ComponentNamedList + Lift + Send + 'static,
+    (Result<R, ErrorCode>,): ComponentNamedList + Lower + 'static,
+    F: Future<Output = io::Result<R>> + Send + 'static,
+{
+    instance.func_wrap_async(&method_name(name), move |mut store: Store<'_>, arguments: A| {
+        let call = begin(store.data_mut(), arguments);
+        Box::new(async move { Ok((call?.await.map_err(|error| code(&error)),)) })
     })
 }
 
 fn define_data(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
-    instance.func_wrap_async(
-        &method("read"),
-        |store: Store<'_>, (this, length, offset): (Receiver, u64, u64)| {
-            let handle = store.data().handle(&this);
-            Box::new(async move {
-                let most = length.min(CHUNK as u64) as usize;
-                let file = not_directory(handle?, Errno::BADF);
-                let read = match file {
-                    Ok(file) => file.read(offset, most).await,
-                    Err(error) => Err(error),
-                };
-                let with_end = |bytes: Vec<u8>| {
-                    let is_end = bytes.is_empty();
-                    (bytes, is_end)
-                };
-                Ok((read.map(with_end).map_err(code),))
-            })
-        },
-    )?;
-    instance.func_wrap_async(
-        &method("write"),
-        |store: Store<'_>, (this, bytes, offset): (Receiver, Vec<u8>, u64)| {
-            let handle = store.data().handle(&this);
-            Box::new(async move {
-                let written = handle?.write_fitting(Position::At(offset), bytes.into()).await;
-                Ok((written.map(|count| count as u64).map_err(code),))
-            })
+    method!(instance, "read", |this, length: u64, offset: u64| {
+        let bytes = this.read(offset, length.min(CHUNK as u64) as usize).await?;
+        let is_end = bytes.is_empty();
+        Ok((bytes, is_end))
+    });
+    method!(instance, "write", |this, bytes: Vec<u8>, offset: u64| {
+        Ok(this.write_fitting(Position::At(offset), bytes.into()).await?.0 as u64)
+    });
+    instance.func_wrap(
+        &method_name("read-via-stream"),
+        |store: Store<'_>, (this, offset): (Receiver, u64)| {
+            let stream = store.data().descriptor(&this)?.into_input(offset);
+            push(store, stream)
         },
     )?;
     instance.func_wrap(
-        &method("read-via-stream"),
-        |mut store: Store<'_>, (this, offset): (Receiver, u64)| {
-            let file = not_directory(store.data().handle(&this)?, Errno::ISDIR);
-            let stream = file.map(|file| Box::new(Input::new(file, offset..u64::MAX)) as DynInputStream);
-            push_stream(store.data_mut(), stream)
+        &method_name("write-via-stream"),
+        |store: Store<'_>, (this, offset): (Receiver, u64)| {
+            let stream = store.data().descriptor(&this)?.into_output(Position::At(offset));
+            push(store, stream)
         },
     )?;
-    instance.func_wrap(
-        &method("write-via-stream"),
-        |mut store: Store<'_>, (this, offset): (Receiver, u64)| {
-            output(store.data_mut(), &this, Position::At(offset))
-        },
-    )?;
-    instance.func_wrap(&method("append-via-stream"), |mut store: Store<'_>, (this,): (Receiver,)| {
-        output(store.data_mut(), &this, Position::End)
+    instance.func_wrap(&method_name("append-via-stream"), |store: Store<'_>, (this,): (Receiver,)| {
+        let stream = store.data().descriptor(&this)?.into_output(Position::End);
+        push(store, stream)
     })
 }
 
-fn output(guest: &mut Guest, this: &Receiver, position: Position) -> Lowered<Resource<DynOutputStream>> {
-    let file = guest.handle(this)?;
-    let stream = file.check_writable().map(|()| Box::new(Output::new(file, position)) as DynOutputStream);
-    push_stream(guest, stream)
+fn define_listing(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+    define_resource::<Listing>(instance, "directory-entry-stream")?;
+    instance.func_wrap_async(&method_name("read-directory"), |store: Store<'_>, (this,): (Receiver,)| {
+        Box::new(async move {
+            let directory = store.data().descriptor(&this)?;
+            let listing = directory.list().await.map(Vec::into_iter);
+            push::<Listing>(store, listing)
+        })
+    })?;
+    instance.func_wrap(
+        "[method]directory-entry-stream.read-directory-entry",
+        |mut store: Store<'_>, (listing,): (Resource<Listing>,)| {
+            let next = store.data_mut().table.get_mut(&listing)?.next();
+            Ok((next.map(directory_entry).transpose().map_err(|error| code(&error)),))
+        },
+    )
 }
 
-fn push_stream<T: Send + 'static>(guest: &mut Guest, stream: io::Result<T>) -> Lowered<Resource<T>> {
-    match stream {
-        Ok(stream) => Ok((Ok(guest.table().push(stream)?),)),
-        Err(error) => Ok((Err(code(error)),)),
+/// Gives the guest a new resource, or the error.
+fn push<T: Send + 'static>(mut store: Store<'_>, resource: io::Result<T>) -> Lowered<Resource<T>> {
+    match resource {
+        Ok(resource) => Ok((Ok(store.data_mut().table.push(resource)?),)),
+        Err(error) => Ok((Err(code(&error)),)),
     }
+}
+
+fn file_type(kind: FileType) -> DescriptorType {
+    match kind {
+        FileType::RegularFile => DescriptorType::RegularFile,
+        FileType::Directory => DescriptorType::Directory,
+        FileType::Symlink => DescriptorType::SymbolicLink,
+        FileType::Fifo => DescriptorType::Fifo,
+        FileType::CharacterDevice => DescriptorType::CharacterDevice,
+        FileType::BlockDevice => DescriptorType::BlockDevice,
+        // The adapter for preview 1 traps on the type `socket`.
+        FileType::Socket | FileType::Unknown => DescriptorType::Unknown,
+    }
+}
+
+/// `None` for a time before 1970.
+fn instant(time: Timestamp) -> Option<Datetime> {
+    Some(Datetime { seconds: time.seconds.try_into().ok()?, nanoseconds: time.nanoseconds })
+}
+
+fn timestamp(time: Datetime) -> io::Result<Timestamp> {
+    let seconds = time.seconds.try_into().map_err(|_| Errno::OVERFLOW)?;
+    Ok(Timestamp { seconds, nanoseconds: time.nanoseconds })
 }

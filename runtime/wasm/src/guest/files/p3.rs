@@ -1,173 +1,137 @@
 //! `wasi:filesystem/types` of WASI 0.3.
 
-use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use cap_primitives::fs::{FileTypeExt as _, Metadata, ReadDir};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
+use rustix::fs::FileType;
 use rustix::io::Errno;
 use tokio::sync::oneshot;
 use wasmtime::component::{
-    Accessor, ComponentNamedList, Destination, FutureReader, Lift, LinkerInstance, Source, StreamConsumer,
-    StreamProducer, StreamReader, StreamResult,
+    Accessor, ComponentNamedList, Destination, FutureReader, Lift, LinkerInstance, Lower, Source,
+    StreamConsumer, StreamProducer, StreamReader, StreamResult,
 };
 use wasmtime::{AsContextMut as _, StoreContextMut};
-use wasmtime_wasi::filesystem::{WasiFilesystem, WasiFilesystemView as _};
 use wasmtime_wasi::p3::bindings::filesystem::types::{
-    self, DescriptorType, DirectoryEntry, ErrorCode, HostDescriptorWithStore,
+    self, DescriptorType, DirectoryEntry, ErrorCode, Instant,
 };
 
-use super::listing::examine;
+use super::methods::{for_version, method};
 use super::streams::CHUNK;
-use super::{Prepare, Receiver, for_version, method, not_directory, operation};
-use crate::account::reserve_descriptor;
-use crate::fs::{FileKind, Handle, Position};
+use super::{Descriptor, Receiver, method_name, open_at, relative};
+use crate::fs::lock::DotLocks;
+use crate::fs::{
+    FileId, FileKind, LastLink, Listed, Metadata, NewTime, OpenFlags, Position, Times, Timestamp,
+};
 use crate::guest::Guest;
 
 /// The bytes of one read. They are kept until the guest takes them.
 const READ_BYTES: usize = 16 << 10;
-/// How many entries of a directory are read at a time.
-const ENTRIES_PER_READ: usize = 64;
 
 type Store<'a> = StoreContextMut<'a, Guest>;
 /// How a stream has ended.
 type StreamOutcome = Result<(), ErrorCode>;
 
-/// Runs wasmtime's method; on the container's threads if it may block.
-macro_rules! delegate {
-    (
-        $instance:ident, $name:ident($($argument:ident: $type:ty),*), $access:expr
-        $(, mounted($path:ident, $lookup:ident) => $on_file:ident($($passed:ident),*))?
-    ) => {
-        $instance.func_wrap_concurrent(
-            &method(stringify!($name)),
-            |accessor: &Accessor<Guest>, (this, $($argument,)*): (Receiver, $($type,)*)| {
-                Box::pin(async move {
-                    crate::account::yield_if_due().await;
-                    let threads = accessor.with(|mut store| store.data_mut().container().threads.clone());
-                    let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
-                    // If a single file is mounted at the path, the method without a path is called on that file.
-                    $(
-                        let directory = accessor.with(|mut store| store.data_mut().handle(&this))?;
-                        match directory.open_mounted(&$path, links($lookup)).await {
-                            Ok(None) => {}
-                            Err(error) => return Ok((Err(code(error)),)),
-                            Ok(Some(file)) => {
-                                let file = accessor.with(|mut store| store.data_mut().add_handle(file, Default::default()))?;
-                                let number = file.rep();
-                                let call = <WasiFilesystem as HostDescriptorWithStore<Guest>>::$on_file(&files, file, $($passed),*);
-                                let result = threads.enter(call).await;
-                                accessor.with(|mut store| store.data_mut().remove_handle(number))?;
-                                return match result {
-                                    Ok(value) => Ok((Ok(value),)),
-                                    Err(error) => Ok((Err(error.downcast()?),)),
-                                };
-                            }
-                        }
-                    )?
-                    let entry = accessor.with(|mut store| store.data_mut().allow_in_place(&this, $access))?;
-                    let call = <WasiFilesystem as HostDescriptorWithStore<Guest>>::$name(&files, this, $($argument),*);
-                    let result = if entry.is_some() { call.await } else { threads.enter(call).await };
-                    if let Some(entry) = entry {
-                        accessor.with(|mut store| store.data_mut().restore_entry(entry))?;
-                    }
-                    match result {
-                        Ok(value) => Ok((Ok(value),)),
-                        Err(error) => Ok((Err(error.downcast()?),)),
-                    }
-                })
-            },
-        )?
-    };
-}
-
 for_version!();
 
 pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
-    define_changes(instance)?;
-    define_others(instance)?;
+    define_metadata(instance)?;
+    define_names(instance)?;
     define_streams(instance)?;
     instance.func_wrap_concurrent(
-        &method("is-same-object"),
+        &method_name("is-same-object"),
         |accessor: &Accessor<Guest>, (this, other): (Receiver, Receiver)| {
-            Box::pin(async move {
-                let threads = accessor.with(|mut store| store.data_mut().container().threads.clone());
-                let files = accessor.with_getter::<WasiFilesystem>(Guest::filesystem);
-                let call =
-                    <WasiFilesystem as HostDescriptorWithStore<Guest>>::is_same_object(&files, this, other);
-                Ok((threads.enter(call).await?,))
-            })
+            let id = move |file| {
+                accessor.with(|mut store| store.data_mut().descriptor(file).map(|file| file.id()))
+            };
+            let ids = id(&this).and_then(|this| Ok((this, id(&other)?)));
+            Box::pin(async move { ids.map(|(this, other)| (this == other,)) })
         },
     )?;
-    type Open = (Receiver, types::PathFlags, String, types::OpenFlags, types::DescriptorFlags);
     instance.func_wrap_concurrent(
-        &method("open-at"),
+        &method_name("open-at"),
         |accessor: &Accessor<Guest>, (this, lookup, path, open, access): Open| {
             Box::pin(async move {
-                let flags = match open_flags(lookup, open, access) {
-                    Ok(flags) => flags,
-                    Err(code) => return Ok((Err(code),)),
-                };
-                if !accessor.with(|mut store| reserve_descriptor(&mut store.as_context_mut())) {
-                    // There is no error code for too many open files.
-                    return Ok((Err(ErrorCode::InsufficientMemory),));
-                }
-                let directory = accessor.with(|mut store| store.data_mut().handle(&this))?;
-                match directory.open_when_ready(path, flags).await {
-                    Ok(opened) => Ok((Ok(
-                        accessor.with(|mut store| store.data_mut().add_handle(opened.into(), flags))?
-                    ),)),
-                    Err(error) => Ok((Err(code(error)),)),
+                let flags = open_flags(lookup, open, access);
+                match accessor
+                    .with(|mut store| open_at(&mut store.as_context_mut(), &this, path, flags))?
+                    .await
+                {
+                    Ok(opened) => Ok((Ok(accessor.with(|mut store| store.data_mut().table.push(opened))?),)),
+                    Err(error) => Ok((Err(code(&error)),)),
                 }
             })
         },
     )
 }
 
-/// Defines a method that makes one blocking call, and returns no value.
-fn change<A: ComponentNamedList + Lift + Send + 'static>(
+/// Defines a method that does not need the store once it has begun.
+fn define_method<A, R, F>(
     instance: &mut LinkerInstance<'_, Guest>,
     name: &str,
-    prepare: Prepare<A>,
-) -> wasmtime::Result<()> {
-    instance.func_wrap_concurrent(&method(name), move |accessor: &Accessor<Guest>, arguments: A| {
+    begin: fn(&mut Guest, A) -> wasmtime::Result<F>,
+) -> wasmtime::Result<()>
+where
+    A: ComponentNamedList + Lift + Send + 'static,
+    (Result<R, ErrorCode>,): ComponentNamedList + Lower + 'static,
+    F: Future<Output = io::Result<R>> + Send + 'static,
+{
+    instance.func_wrap_concurrent(&method_name(name), move |accessor: &Accessor<Guest>, arguments: A| {
         Box::pin(async move {
-            let (this, work) = accessor.with(|mut store| prepare(store.data_mut(), arguments))?;
-            let handle = accessor.with(|mut store| store.data_mut().handle(&this))?;
-            Ok((handle.run(work).await.map_err(code),))
+            let call = accessor.with(|mut store| begin(store.data_mut(), arguments))?;
+            Ok((call.await.map_err(|error| code(&error)),))
         })
     })
 }
 
+fn file_type(kind: FileType) -> DescriptorType {
+    match kind {
+        FileType::RegularFile => DescriptorType::RegularFile,
+        FileType::Directory => DescriptorType::Directory,
+        FileType::Symlink => DescriptorType::SymbolicLink,
+        FileType::Fifo => DescriptorType::Fifo,
+        FileType::CharacterDevice => DescriptorType::CharacterDevice,
+        FileType::BlockDevice => DescriptorType::BlockDevice,
+        FileType::Socket => DescriptorType::Socket,
+        FileType::Unknown => DescriptorType::Other(None),
+    }
+}
+
+#[allow(clippy::unnecessary_wraps, reason = "that of WASI 0.2 can fail")]
+fn instant(time: Timestamp) -> Option<Instant> {
+    Some(Instant { seconds: time.seconds, nanoseconds: time.nanoseconds })
+}
+
+#[allow(clippy::unnecessary_wraps, reason = "that of WASI 0.2 can fail")]
+fn timestamp(time: Instant) -> io::Result<Timestamp> {
+    Ok(Timestamp { seconds: time.seconds, nanoseconds: time.nanoseconds })
+}
+
 fn define_streams(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     instance.func_wrap(
-        &method("read-via-stream"),
+        &method_name("read-via-stream"),
         |mut store: Store<'_>, (this, offset): (Receiver, u64)| {
             let (end, outcome) = CompletionSender::new(&mut store)?;
-            let chunks = match not_directory(store.data().handle(&this)?, Errno::ISDIR) {
-                Ok(file) => chunks(file, offset),
-                Err(error) => stream::iter([Err(code(error))]).boxed(),
-            };
-            Ok(((StreamReader::new(&mut store, Reader { items: chunks, end })?, outcome),))
+            let items = chunks(store.data().descriptor(&this)?, offset);
+            Ok(((StreamReader::new(&mut store, Reader { items, end })?, outcome),))
         },
     )?;
-    instance.func_wrap(&method("read-directory"), |mut store: Store<'_>, (this,): (Receiver,)| {
+    instance.func_wrap(&method_name("read-directory"), |mut store: Store<'_>, (this,): (Receiver,)| {
         let (end, outcome) = CompletionSender::new(&mut store)?;
-        let items = entries(store.data().handle(&this)?);
+        let items = entries(store.data().descriptor(&this)?);
         Ok(((StreamReader::new(&mut store, Reader { items, end })?, outcome),))
     })?;
     type Write = (Receiver, StreamReader<u8>, u64);
-    instance.func_wrap(&method("write-via-stream"), |store: Store<'_>, (this, data, offset): Write| {
-        write(store, &this, data, Position::At(offset))
-    })?;
+    instance
+        .func_wrap(&method_name("write-via-stream"), |store: Store<'_>, (this, data, offset): Write| {
+            write(store, &this, data, Position::At(offset))
+        })?;
     instance.func_wrap(
-        &method("append-via-stream"),
+        &method_name("append-via-stream"),
         |store: Store<'_>, (this, data): (Receiver, StreamReader<u8>)| {
             write(store, &this, data, Position::End)
         },
@@ -198,56 +162,26 @@ impl Drop for CompletionSender {
     }
 }
 
-fn chunks(file: Arc<Handle>, offset: u64) -> BoxStream<'static, Result<BytesMut, ErrorCode>> {
-    let next = |(file, offset): (Arc<Handle>, u64)| async move {
-        let bytes = file.read(offset, READ_BYTES).await.map_err(code)?;
+fn chunks(file: Descriptor, offset: u64) -> BoxStream<'static, io::Result<BytesMut>> {
+    let next = |(file, offset): (Descriptor, u64)| async move {
+        let bytes = file.read(offset, READ_BYTES).await?;
         if bytes.is_empty() {
             return Ok(None);
         }
         let offset = offset.saturating_add(bytes.len() as u64);
-        Ok::<_, ErrorCode>(Some((BytesMut::from(Bytes::from(bytes)), (file, offset))))
+        Ok(Some((BytesMut::from(Bytes::from(bytes)), (file, offset))))
     };
     stream::try_unfold((file, offset), next).boxed()
 }
 
-/// The entries of a directory. No thread waits while the guest does not read them.
-fn entries(directory: Arc<Handle>) -> BoxStream<'static, Result<DirectoryEntry, ErrorCode>> {
-    type Batch = VecDeque<Result<DirectoryEntry, ErrorCode>>;
-    let next = |(directory, mut listing, mut batch): (Arc<Handle>, Option<ReadDir>, Batch)| async move {
-        if batch.is_empty() {
-            let read = directory.run(|directory| {
-                directory.check_directory()?;
-                let mut listing = match listing {
-                    Some(listing) => listing,
-                    None => cap_primitives::fs::read_base_dir(directory)?,
-                };
-                let present = listing.by_ref().filter_map(|entry| examine(entry).transpose());
-                let batch: Batch =
-                    present.take(ENTRIES_PER_READ).map(|entry| entry.map(describe).map_err(code)).collect();
-                Ok((Some(listing), batch))
-            });
-            (listing, batch) = read.await.map_err(code)?;
-        }
-        Ok::<_, ErrorCode>(batch.pop_front().transpose()?.map(|entry| (entry, (directory, listing, batch))))
-    };
-    stream::try_unfold((directory, None, Batch::new()), next).boxed()
-}
-
-fn describe((name, metadata): (String, Metadata)) -> DirectoryEntry {
-    let type_ = match metadata.file_type() {
-        found if found.is_dir() => DescriptorType::Directory,
-        found if found.is_symlink() => DescriptorType::SymbolicLink,
-        found if found.is_file() => DescriptorType::RegularFile,
-        found if found.is_block_device() => DescriptorType::BlockDevice,
-        found if found.is_char_device() => DescriptorType::CharacterDevice,
-        _ => DescriptorType::Other(None),
-    };
-    DirectoryEntry { type_, name }
+fn entries(directory: Descriptor) -> BoxStream<'static, io::Result<DirectoryEntry>> {
+    let listed = async move { directory.list().await };
+    listed.map_ok(|entries| stream::iter(entries).map(directory_entry)).try_flatten_stream().boxed()
 }
 
 /// Passes a file's chunks or a directory's entries to the guest. A cancelled read goes on at the next one.
 struct Reader<T> {
-    items: BoxStream<'static, Result<T, ErrorCode>>,
+    items: BoxStream<'static, io::Result<T>>,
     end: CompletionSender,
 }
 
@@ -263,7 +197,7 @@ impl<T> Reader<T> {
                 deliver(item);
                 StreamResult::Completed
             }
-            Poll::Ready(Some(Err(code))) => self.end.close(Err(code)),
+            Poll::Ready(Some(Err(error))) => self.end.close(Err(code(&error))),
             Poll::Ready(None) => self.end.close(Ok(())),
             Poll::Pending if finish => StreamResult::Cancelled,
             Poll::Pending => return Poll::Pending,
@@ -310,13 +244,13 @@ fn write(
     mut data: StreamReader<u8>,
     position: Position,
 ) -> wasmtime::Result<(FutureReader<StreamOutcome>,)> {
-    let file = store.data().handle(this)?;
+    let file = store.data().descriptor(this)?;
     let (mut end, outcome) = CompletionSender::new(&mut store)?;
     match file.check_writable() {
         Ok(()) => data.pipe(&mut store, Writer { file, position, writing: None, end })?,
         Err(error) => {
             data.close(&mut store)?;
-            end.close(Err(code(error)));
+            end.close(Err(code(&error)));
         }
     }
     Ok((outcome,))
@@ -324,7 +258,7 @@ fn write(
 
 /// Writes the guest's stream to a file.
 struct Writer {
-    file: Arc<Handle>,
+    file: Descriptor,
     position: Position,
     writing: Option<BoxFuture<'static, io::Result<(usize, u64)>>>,
     end: CompletionSender,
@@ -355,9 +289,9 @@ impl StreamConsumer<Guest> for Writer {
                 this.position = this.position.after(count);
                 StreamResult::Completed
             }
-            Poll::Ready(Err(error)) => this.end.close(Err(code(error))),
+            Poll::Ready(Err(error)) => this.end.close(Err(code(&error))),
             // Only a write to a pipe is sure not to have begun.
-            Poll::Pending if finish && this.file.kind == FileKind::Pipe => StreamResult::Cancelled,
+            Poll::Pending if finish && this.file.is(FileKind::Pipe) => StreamResult::Cancelled,
             Poll::Pending => return Poll::Pending,
         };
         this.writing = None;

@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use futures::FutureExt as _;
-use wasmtime_wasi::p2::{InputStream, OutputStream, Pollable, StreamError, StreamResult};
+use wasmtime_wasi::p2::{
+    DynInputStream, DynOutputStream, InputStream, OutputStream, Pollable, StreamError, StreamResult,
+};
 use wasmtime_wasi::runtime::AbortOnDropJoinHandle;
 
+use super::descriptor::{Descriptor, Object};
 use crate::account::Payer;
 use crate::fs::{FileKind, Handle, Position};
 
@@ -15,6 +18,34 @@ use crate::fs::{FileKind, Handle, Position};
 pub(super) const CHUNK: usize = 64 << 10;
 /// The bytes that are read ahead for a guest that waits for a stream without having read.
 const READ_AHEAD: usize = 4096;
+
+/// A stream that reads a range of a file.
+pub(crate) fn read_range(file: Arc<Handle>, range: std::ops::Range<u64>) -> DynInputStream {
+    Box::new(Input { file: Descriptor::of_file(file), range, state: ReadState::Idle })
+}
+
+impl Descriptor {
+    pub(super) fn into_input(self, offset: u64) -> io::Result<DynInputStream> {
+        self.check_readable()?;
+        // A stream of its own would read ahead, and take that from other readers of standard input.
+        if let Object::Device(device) = &self.object
+            && let Some(standard) = device.input()
+        {
+            return Ok(standard);
+        }
+        Ok(Box::new(Input { file: self, range: offset..u64::MAX, state: ReadState::Idle }))
+    }
+
+    pub(super) fn into_output(self, position: Position) -> io::Result<DynOutputStream> {
+        self.check_writable()?;
+        if let Object::Device(device) = &self.object
+            && let Some(standard) = device.output()
+        {
+            return Ok(standard);
+        }
+        Ok(Box::new(Output { file: self, state: WriteState::Idle(position) }))
+    }
+}
 
 /// Begins an operation at once. If it must wait, it goes on while the guest does something else, in the state `waiting`.
 fn start_operation<T: Send + 'static>(
@@ -33,8 +64,8 @@ fn failed(error: io::Error) -> StreamError {
 }
 
 /// Reads a range of a file.
-pub(crate) struct Input {
-    handle: Arc<Handle>,
+struct Input {
+    file: Descriptor,
     /// What has not been passed to the guest yet.
     range: std::ops::Range<u64>,
     state: ReadState,
@@ -49,16 +80,12 @@ enum ReadState {
 }
 
 impl Input {
-    pub(crate) fn new(handle: Arc<Handle>, range: std::ops::Range<u64>) -> Self {
-        Self { handle, range, state: ReadState::Idle }
-    }
-
     fn next(&self, size: usize) -> impl Future<Output = ReadState> + use<> {
         let left = usize::try_from(self.range.end.saturating_sub(self.range.start)).unwrap_or(usize::MAX);
-        let handle = self.handle.clone();
+        let file = self.file.clone();
         let offset = self.range.start;
         async move {
-            match handle.read(offset, size.min(left).min(CHUNK)).await {
+            match file.read(offset, size.min(left).min(CHUNK)).await {
                 Ok(bytes) if bytes.is_empty() => ReadState::Closed,
                 Ok(bytes) => ReadState::Read(bytes.into()),
                 Err(error) => ReadState::Failed(error),
@@ -115,8 +142,8 @@ impl Pollable for Input {
 }
 
 /// Writes a file.
-pub(super) struct Output {
-    handle: Arc<Handle>,
+struct Output {
+    file: Descriptor,
     state: WriteState,
 }
 
@@ -128,10 +155,6 @@ enum WriteState {
 }
 
 impl Output {
-    pub(super) fn new(handle: Arc<Handle>, position: Position) -> Self {
-        Self { handle, state: WriteState::Idle(position) }
-    }
-
     /// Where the next write goes; `None` while one is in progress.
     fn position(&mut self) -> StreamResult<Option<Position>> {
         match std::mem::replace(&mut self.state, WriteState::Closed) {
@@ -148,10 +171,10 @@ impl Output {
         let permitted = self.position()?;
         let mut position =
             permitted.ok_or_else(|| StreamError::trap("check-write has not permitted a write"))?;
-        let handle = self.handle.clone();
+        let file = self.file.clone();
         Ok(async move {
             while !bytes.is_empty() {
-                match handle.write(position, bytes.clone()).await {
+                match file.write(position, bytes.clone()).await {
                     Ok((count, _)) => {
                         bytes.advance(count);
                         position = position.after(count);
@@ -187,7 +210,7 @@ impl OutputStream for Output {
 
     /// A write to a file must not overtake what the guest does next; one to a pipe may never end.
     async fn cancel(&mut self) {
-        if self.handle.kind == FileKind::Regular {
+        if self.file.is(FileKind::Regular) {
             self.ready().await;
         }
     }

@@ -1,7 +1,7 @@
 //! A bucket on disk. Names are encoded as the keys of stores are. An object is written under another name and then
 //! renamed, so that readers see all of it or the one before. Blocking.
 
-use std::fs::{File, Metadata};
+use std::fs::Metadata;
 use std::io::{self, ErrorKind, Read as _};
 use std::iter::Peekable;
 use std::ops::Range;
@@ -60,7 +60,7 @@ pub(super) fn file_name(name: &str) -> io::Result<String> {
 }
 
 /// The name of an object's file in its bucket's directory.
-fn object_file(directory: &File, name: &str) -> io::Result<String> {
+fn object_file(directory: &Handle, name: &str) -> io::Result<String> {
     file_name(name)?;
     let encoded = encode_in(directory, name)?;
     if encoded.len() > MAX_NAME_BYTES {
@@ -113,25 +113,25 @@ impl Bucket {
         parent.sync_all()
     }
 
-    pub(super) fn find(&self, name: &str) -> io::Result<Option<File>> {
+    pub(super) fn find(&self, name: &str) -> io::Result<Option<Handle>> {
         let directory = self.directory()?;
         inside::file(&directory, &object_file(&directory, name)?)
     }
 
-    pub(super) fn object(&self, name: &str) -> io::Result<File> {
+    pub(super) fn object(&self, name: &str) -> io::Result<Handle> {
         self.find(name)?
             .ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("the object {name:?} does not exist")))
     }
 
     /// An object, and the offsets that it has from `first` up to and including `last`.
     pub(super) fn range(&self, name: &str, first: u64, last: u64) -> io::Result<(Arc<Handle>, Range<u64>)> {
-        let file = self.launch.keep(&self.path, self.object(name)?)?;
+        let file = Arc::new(self.object(name)?);
         let end = last.saturating_add(1).min(file.metadata()?.len());
         Ok((file, first.min(end)..end))
     }
 
     pub(super) fn names(&self) -> io::Result<Names> {
-        let visible = inside::names(&*self.directory()?)?
+        let visible = inside::names(&self.directory()?)?
             .filter(|name| !name.as_ref().is_ok_and(|name| name.starts_with('.')));
         let names: Box<dyn Iterator<Item = _> + Send> =
             Box::new(visible.map(|name| Ok(percent_decode_str(&name?).decode_utf8_lossy().into_owned())));
@@ -148,9 +148,9 @@ impl Bucket {
 
     pub(super) fn copy(&self, name: &str, target: &Self, target_name: &str) -> io::Result<()> {
         let copy = PartialObject::create(self.launch.clone())?;
-        let mut object = self.object(name)?;
+        let object = self.object(name)?;
         let mut buffer = vec![0; COPY_BYTES];
-        while let count @ 1.. = object.read(&mut buffer)? {
+        while let count @ 1.. = (&*object.file).read(&mut buffer)? {
             copy.file.append(buffer.get(..count).unwrap_or_default())?;
         }
         copy.finish(target, target_name)

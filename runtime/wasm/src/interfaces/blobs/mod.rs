@@ -26,7 +26,7 @@ use crate::account::FileThreads;
 use crate::container::state_directory::StateKind;
 use crate::fs::Handle;
 use crate::guest::Guest;
-use crate::guest::files::Input;
+use crate::guest::files::read_range;
 
 /// The types and traits that wasmtime generates.
 #[allow(unreachable_pub, dead_code, reason = "generated code")]
@@ -61,7 +61,7 @@ pub struct Download {
 
 /// The same as a stream.
 struct DownloadStream(
-    Input,
+    DynInputStream,
     #[expect(dead_code, reason = "it counts the descriptor until it is dropped")] Lease,
 );
 
@@ -327,7 +327,7 @@ impl types::HostIncomingValue for Guest {
         download: Resource<Download>,
     ) -> WitResult<Resource<DynInputStream>> {
         let Download { file, range, descriptor } = self.table().delete(download)?;
-        let stream: DynInputStream = Box::new(DownloadStream(Input::new(file, range), descriptor));
+        let stream: DynInputStream = Box::new(DownloadStream(read_range(file, range), descriptor));
         push_resource(self, Ok(stream))
     }
 

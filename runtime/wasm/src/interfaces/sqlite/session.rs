@@ -1,8 +1,7 @@
 //! One instance of the guest that runs SQLite. It only runs within the calls of the guest that it works for, and is in
-//! the same container's account. The database is locked during each statement, and from the beginning of a transaction to
-//! its end.
+//! the same container's account. SQLite takes its usual locks. Beside that, the node's sessions of a database take turns
+//! for each statement or transaction, so that none of them fails because another one has begun to write.
 
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +14,8 @@ use super::protocol::{Failure, Request, Response, State, Table};
 use crate::account::InstanceAccount;
 use crate::container::state_directory::StateKind;
 use crate::container::{Container, Launch};
-use crate::fs::{Handle, inside, lock};
+use crate::fs::lock::{self, Lock, TURN_BYTE};
+use crate::fs::{Handle, OpenFlags, inside};
 use crate::guest::HostState;
 use crate::guest::instance::{self, InstanceContext};
 use crate::interfaces::store::files::encode;
@@ -32,26 +32,32 @@ pub(super) struct Session {
     responses: Pipe,
     /// The most bytes of a response.
     limit: usize,
-    /// It is dropped after the guest, so that the lock lasts as long as that can write.
-    database: Arc<Handle>,
+    /// It is dropped after the guest, so that the turn lasts as long as that can write. `None` if it can only be read.
+    database: Option<Arc<Handle>>,
     /// The state after the last response.
     pub state: State,
     _leases: [Lease; 2],
 }
 
 /// Opens a database's file for locking it; creates it if it does not exist. Blocking.
-fn open_file(launch: &Launch, path: &Path, name: &str) -> io::Result<Arc<Handle>> {
-    let existing = launch.directory(path)?.map(|directory| inside::file(&directory, name));
-    if let Some(file) = existing.transpose()?.flatten() {
-        return launch.keep(path, file);
+fn open_file(launch: &Launch, path: &Path, name: &str) -> io::Result<Option<Arc<Handle>>> {
+    let flags = OpenFlags { read: true, write: true, follow: true, ..OpenFlags::default() };
+    if let Some(directory) = launch.directory(path)?
+        && inside::file(&directory, name)?.is_some()
+    {
+        return match directory.open(name.as_ref(), flags) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied) =>
+            {
+                Ok(None)
+            }
+            opened => Ok(Some(opened?.into())),
+        };
     }
     let directory = launch.writable_directory(path)?;
-    match directory.create_file(name) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            launch.keep(path, inside::file(&directory, name)?.ok_or(error)?)
-        }
-        created => created.and_then(|file| directory.sync_all().map(|()| Arc::new(file))),
-    }
+    let file = directory.open(name.as_ref(), OpenFlags { create: true, ..flags })?;
+    directory.sync_all()?;
+    Ok(Some(file.into()))
 }
 
 impl Session {
@@ -80,7 +86,7 @@ impl Session {
         let limit = container.account.node().largest_copy();
         let stdin = Stdin::new(requests.clone(), CancellationToken::new(), false);
         let streams =
-            Stdio { stdout: Box::new(PipeStream::new(responses.clone(), false)), ..container.streams(stdin) };
+            Stdio { stdout: Arc::new(PipeStream::new(responses.clone(), false)), ..container.streams(stdin) };
         let guest = Box::pin(async move {
             let Some(pre) = program.command() else { wasmtime::bail!("SQLite's module is not a command") };
             let account = InstanceAccount::command(&container.account, launch.descriptors())?;
@@ -104,7 +110,10 @@ impl Session {
     /// # Errors
     /// When the guest has ended or must end. The session must then be dropped, and so it must if this is cancelled.
     pub(super) async fn exchange(&mut self, request: &Request) -> io::Result<Result<Table, Failure>> {
-        if !self.state.is_in_transaction && lock::exclusive(&self.database).await.is_err() {
+        if !self.state.is_in_transaction
+            && let Some(database) = &self.database
+            && lock::exclusive_range(database, TURN_BYTE).await.is_err()
+        {
             return Ok(Err(Failure::Other("database is locked".to_owned())));
         }
         let response = tokio::select! {
@@ -116,8 +125,10 @@ impl Session {
             }
         };
         self.state = response.state;
-        if !self.state.is_in_transaction {
-            self.database.run_briefly(File::unlock).await??;
+        if !self.state.is_in_transaction
+            && let Some(database) = &self.database
+        {
+            database.run_briefly(|file| lock::try_set(file, Lock::Unlocked, TURN_BYTE)).await?;
         }
         Ok(response.result)
     }

@@ -3,7 +3,6 @@
 //! A file's name is the key, percent-encoded where a name requires it. If that is empty or too long, the name is
 //! `%%` and the key's SHA-256, and the file begins with a line that holds the encoded key.
 
-use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _};
 
 use percent_encoding::{percent_decode_str, percent_encode_byte};
@@ -51,18 +50,18 @@ fn encode_also(key: &str, is_encoded: fn(char) -> bool) -> String {
 }
 
 /// A key or an object's name as the name of its file in a directory.
-pub(crate) fn encode_in(directory: &File, key: &str) -> io::Result<String> {
+pub(crate) fn encode_in(directory: &Handle, key: &str) -> io::Result<String> {
     if system::FOLDS_FILE_NAMES { encode_unfolded(directory, key) } else { Ok(encode(key)) }
 }
 
 /// A name that no other key has, even if the file system ignores case and Unicode normalisation. A file that a user has
 /// put into the directory keeps its name.
-fn encode_unfolded(directory: &File, key: &str) -> io::Result<String> {
+fn encode_unfolded(directory: &Handle, key: &str) -> io::Result<String> {
     let plain = encode(key);
     let unfolded = encode_also(key, |character| character.is_ascii_uppercase() || !character.is_ascii());
     // Only the directory's list tells the spelling of a name.
     let exists = plain != unfolded
-        && rustix::fs::statat(directory, &plain, AtFlags::SYMLINK_NOFOLLOW).is_ok()
+        && rustix::fs::statat(&directory.file, &plain, AtFlags::SYMLINK_NOFOLLOW).is_ok()
         && inside::names(directory)?.flatten().any(|name| name == plain);
     Ok(if exists { plain } else { unfolded })
 }
@@ -73,7 +72,7 @@ pub(super) fn directory_name(store: &str) -> io::Result<String> {
 }
 
 /// The name of a key's file.
-pub(super) fn file_name(directory: &File, key: &str) -> io::Result<String> {
+pub(super) fn file_name(directory: &Handle, key: &str) -> io::Result<String> {
     shorten_name(key, encode_in(directory, key)?)
 }
 
@@ -145,7 +144,7 @@ pub(super) fn keys(
         if encoded.starts_with(HASHED) {
             let Some(file) = inside::file(directory, &encoded)? else { continue };
             encoded.clear();
-            BufReader::new(file.take(MAX_HEADER_BYTES as u64)).read_line(&mut encoded)?;
+            BufReader::new((&*file).take(MAX_HEADER_BYTES as u64)).read_line(&mut encoded)?;
             encoded.pop();
         } else if encoded.starts_with('.') {
             continue;

@@ -2,13 +2,13 @@
 
 mod devices;
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use cap_primitives::fs::FollowSymlinks;
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, inotify};
+use rustix::fs::{Mode, OFlags, ResolveFlags, inotify};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Socket};
@@ -17,7 +17,7 @@ pub(super) use self::devices::{
     get_line, is_plain_i2c, is_unacknowledged, request_line, set_line, transfer_i2c,
 };
 use super::Medium;
-pub(super) use super::portable::is_resident;
+pub(super) use super::portable::{is_resident, open_subdirectory};
 
 /// On Linux, each thread has a nice value of its own.
 pub(super) fn lower_thread_priority() -> io::Result<()> {
@@ -48,18 +48,15 @@ pub(super) fn open_without_links(directory: &Path) -> io::Result<File> {
 }
 
 /// On a disk this needs Linux 5.12.
-pub(super) fn cached_file_type(
-    directory: &File,
-    path: &Path,
-    links: FollowSymlinks,
-    medium: Medium,
-) -> io::Result<FileType> {
-    let mut flags = OFlags::PATH | OFlags::CLOEXEC;
-    flags.set(OFlags::NOFOLLOW, links == FollowSymlinks::No);
-    let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
+pub(super) fn open_cached(directory: &File, name: &OsStr, flags: OFlags, medium: Medium) -> io::Result<File> {
+    let flags = flags | OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut resolve = ResolveFlags::NO_XDEV;
     resolve.set(ResolveFlags::CACHED, medium == Medium::Disk);
-    let entry = rustix::fs::openat2(directory, path, flags, Mode::empty(), resolve)?;
-    Ok(FileType::from_raw_mode(rustix::fs::fstat(entry)?.st_mode))
+    match rustix::fs::openat2(directory, name, flags, Mode::empty(), resolve) {
+        Ok(entry) => Ok(entry.into()),
+        Err(error @ (Errno::NOENT | Errno::NOTDIR)) => Err(error.into()),
+        Err(_) => Err(io::ErrorKind::WouldBlock.into()),
+    }
 }
 
 pub(super) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
