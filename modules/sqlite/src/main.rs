@@ -1,18 +1,20 @@
 //! One connection to a SQLite database, for a node's `spin:sqlite`. As a guest of the container that asks, SQLite has
 //! only that container's files, memory and CPU time. It reads requests from its input and writes responses to its output.
 
+mod locks;
 mod protocol;
 
 use std::fs;
 use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::time::Duration;
 
 use rusqlite::types::{Assign, ValueRef};
 use rusqlite::{Connection, ErrorCode, OpenFlags, ToSql, params_from_iter};
 
 use self::protocol::{Failure, Request, Response, State, Table, Value};
 
-/// The file system interface without locks. WASI has none, so the node locks the database.
-const VFS: &str = "unix-none";
+/// How long a statement waits for the lock of another program.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl From<rusqlite::Error> for Failure {
     fn from(error: rusqlite::Error) -> Self {
@@ -36,19 +38,27 @@ impl ToSql for Value {
     }
 }
 
-impl From<ValueRef<'_>> for Value {
-    fn from(value: ValueRef<'_>) -> Self {
-        match value {
+impl TryFrom<ValueRef<'_>> for Value {
+    type Error = Failure;
+
+    fn try_from(value: ValueRef<'_>) -> Result<Self, Failure> {
+        let not_text = |_| {
+            Failure::Other("a text of the result is not UTF-8; select it with CAST(… AS BLOB)".to_owned())
+        };
+        Ok(match value {
             ValueRef::Integer(number) => Self::Integer(number),
             ValueRef::Real(number) => Self::Real(number),
-            ValueRef::Text(text) => Self::Text(String::from_utf8_lossy(text).into_owned()),
+            ValueRef::Text(text) => Self::Text(String::from_utf8(text.to_vec()).map_err(not_text)?),
             ValueRef::Blob(bytes) => Self::Blob(bytes.to_vec()),
             ValueRef::Null => Self::Null,
-        }
+        })
     }
 }
 
 fn main() -> io::Result<()> {
+    if !locks::install() {
+        return Err(io::Error::other("SQLite does not accept the node's locks"));
+    }
     let (mut input, mut output, mut connection) = (io::stdin().lock(), io::stdout().lock(), None);
     loop {
         let mut length = [0; 4];
@@ -79,7 +89,8 @@ fn main() -> io::Result<()> {
 
 fn open(database: &str, script: &str) -> Result<Connection, Failure> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags_and_vfs(database, flags, VFS)?;
+    let connection = Connection::open_with_flags_and_vfs(database, flags, locks::VFS)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
     // This also rolls back what a killed connection has left.
     let pages: i64 = connection.query_row("PRAGMA page_count", [], |row| row.get(0))?;
     if pages > 0 {
@@ -102,8 +113,8 @@ fn execute(connection: &Connection, statement: &str, parameters: &[Value]) -> Re
     let mut statement = connection.prepare(statement)?;
     let columns: Vec<_> = statement.column_names().map(str::to_owned).collect();
     let values = |row: &rusqlite::Row<'_>| {
-        (0..columns.len()).map(|index| row.get_ref(index).map(Value::from)).collect()
+        (0..columns.len()).map(|index| Value::try_from(row.get_ref(index)?)).collect::<Result<_, Failure>>()
     };
-    let rows = statement.query_map(params_from_iter(parameters), values)?.collect::<Result<_, _>>()?;
+    let rows = statement.query_and_then(params_from_iter(parameters), values)?.collect::<Result<_, _>>()?;
     Ok(Table { columns, rows })
 }
