@@ -277,7 +277,7 @@ impl Process {
     }
 }
 
-/// Opens a path relative to a directory: a file, or a device such as `/dev/null`.
+/// Opens a path relative to a directory: a file, or one of the program's own descriptors, such as `/dev/stdin`.
 ///
 /// # Errors
 /// Those of the file system.
@@ -287,9 +287,6 @@ pub fn open(descriptors: &Descriptors, directory: &str, path: &str, how: How) ->
     }
     let path = path::join(directory, path);
     let device = match path.as_str() {
-        "/dev/null" => Some(Stream::null()),
-        "/dev/zero" => Some(Stream::endless(false)),
-        "/dev/random" | "/dev/urandom" => Some(Stream::endless(true)),
         "/dev/stdin" => descriptors.find(0),
         "/dev/stdout" => descriptors.find(1),
         "/dev/stderr" => descriptors.find(2),

@@ -13,12 +13,8 @@ use crate::sys;
 pub const PIECE: usize = 64 << 10;
 
 enum Device {
-    /// `/dev/null`.
+    /// Is empty, and discards what is written.
     Null,
-    /// `/dev/zero` and `/dev/urandom`.
-    Endless {
-        random: bool,
-    },
     Input(sys::Input),
     Output(sys::Output),
     Socket(sys::Input, sys::Output),
@@ -50,10 +46,6 @@ impl Stream {
 
     pub fn null() -> Self {
         Self::new(Device::Null)
-    }
-
-    pub fn endless(random: bool) -> Self {
-        Self::new(Device::Endless { random })
     }
 
     pub fn input(input: sys::Input) -> Self {
@@ -101,10 +93,6 @@ impl Stream {
     async fn more(&self) -> io::Result<Vec<u8>> {
         match &self.0.device {
             Device::Null | Device::Output(_) | Device::Writer(_) | Device::Memory(_) => Ok(Vec::new()),
-            Device::Endless { random: false } => Ok(vec![0; PIECE]),
-            Device::Endless { random: true } => {
-                Ok((0..512).flat_map(|_| sys::random().to_le_bytes()).collect())
-            }
             Device::Input(input) | Device::Socket(input, _) => loop {
                 if let Some(bytes) = input.read(PIECE)? {
                     return Ok(bytes);
@@ -243,7 +231,7 @@ impl Stream {
     /// Those of the device; `BrokenPipe` when the reading end is closed.
     pub async fn write(&self, mut bytes: &[u8]) -> io::Result<()> {
         match &self.0.device {
-            Device::Null | Device::Endless { .. } => Ok(()),
+            Device::Null => Ok(()),
             Device::Input(_) | Device::Reader(_) => Err(io::Error::other("not open for writing")),
             Device::Output(output) | Device::Socket(_, output) => {
                 while !bytes.is_empty() {

@@ -55,6 +55,10 @@ impl Shell {
             "jobs" => self.list_jobs().await,
             "trap" => self.trap(arguments).await,
             "umask" if arguments.is_empty() => self.say("0022").await,
+            "umask" if arguments.iter().any(|mask| mask.trim_start_matches('0') != "22") => {
+                self.complain("umask: the mask is always 022; use chmod").await;
+                1
+            }
             "ulimit" if !arguments.iter().any(|argument| argument.parse::<u64>().is_ok()) => {
                 self.say("unlimited").await
             }

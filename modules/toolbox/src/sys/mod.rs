@@ -48,8 +48,16 @@ pub struct Stat {
     pub modified: Time,
     /// When it was last read.
     pub accessed: Time,
-    /// Its permissions; WASI has none and reports the usual ones.
+    /// Its permissions.
     pub mode: u32,
+    /// The ID of its owner.
+    pub owner: u32,
+    /// The ID of its group.
+    pub group: u32,
+    /// Whether this program may read it.
+    pub may_read: bool,
+    /// Whether this program may write it.
+    pub may_write: bool,
     /// Identifies the file.
     pub identity: u64,
 }

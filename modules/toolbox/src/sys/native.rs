@@ -222,6 +222,10 @@ pub fn stat(path: &str, follow: bool) -> io::Result<Stat> {
         modified: Time { seconds: found.mtime(), nanos: found.mtime_nsec() as u32 },
         accessed: Time { seconds: found.atime(), nanos: found.atime_nsec() as u32 },
         mode: found.mode() & 0o7777,
+        owner: found.uid(),
+        group: found.gid(),
+        may_read: rustix::fs::access(path, rustix::fs::Access::READ_OK).is_ok(),
+        may_write: rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok(),
         identity: found.ino(),
     })
 }
@@ -266,6 +270,10 @@ pub fn set_modified(path: &str, time: Time) -> io::Result<()> {
 
 pub fn set_mode(path: &str, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
+}
+
+pub fn set_owner(path: &str, owner: Option<u32>, group: Option<u32>) -> io::Result<()> {
+    std::os::unix::fs::chown(path, owner, group)
 }
 
 /// The addresses of a host.

@@ -1,4 +1,4 @@
-//! Programs that change directories: `mkdir`, `rmdir`, `rm`, `touch`, `ln`, `mktemp`, `chmod`, `truncate`.
+//! Programs that change directories: `mkdir`, `rmdir`, `rm`, `touch`, `ln`, `mktemp`, `truncate`.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use crate::options::{Known, letters};
 use crate::path;
 use crate::process::{Failure, Outcome, Process, about, describe};
 use crate::sys::{self, How, Kind};
-use crate::tools::time;
+use crate::tools::{modes, time};
 
 fn some(operands: &[String]) -> Result<(), Failure> {
     if operands.is_empty() { Err(Failure::new("missing operand")) } else { Ok(()) }
@@ -32,9 +32,15 @@ pub async fn mkdir(process: &mut Process) -> Outcome {
         Known { letters: "pvm:", long: &[("parents", 'p'), ("mode", 'm')], first_operand_ends: false };
     let given = known.read(&process.arguments)?;
     some(&given.operands)?;
+    let mode = given.value('m').map(|text| {
+        modes::permissions(text, 0o777, true).ok_or_else(|| Failure::new(format!("invalid mode '{text}'")))
+    });
+    let mode = mode.transpose()?;
     for name in &given.operands {
         let full = process.path(name);
+        let mode = mode.filter(|_| sys::stat(&full, true).is_err());
         let made = if given.has('p') { make_all(&full) } else { sys::make_directory(&full) };
+        let made = made.and_then(|()| mode.map_or(Ok(()), |mode| sys::set_mode(&full, mode)));
         if let Err(error) = made {
             process.complain(format!("can't create directory '{name}': {}", describe(&error))).await;
         }
@@ -204,6 +210,7 @@ pub async fn mktemp(process: &mut Process) -> Outcome {
         };
         match made {
             Ok(()) => {
+                modes::inherit(&full, if given.has('d') { 0o700 } else { 0o600 });
                 process.out.line(path);
                 return Ok(0);
             }
@@ -211,82 +218,6 @@ pub async fn mktemp(process: &mut Process) -> Outcome {
             Err(error) => return Err(about(&template)(error)),
         }
     }
-}
-
-/// Applies a mode such as `u+x,go-w` or `755` to other permissions.
-fn permissions(text: &str, mut mode: u32, directory: bool) -> Option<u32> {
-    if text.starts_with(|c: char| c.is_ascii_digit()) {
-        return u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
-    }
-    for change in text.split(',') {
-        let place = change.find(['+', '-', '='])?;
-        let (who, how) = change.split_at(place);
-        let mut mask = 0;
-        for class in if who.is_empty() { "a" } else { who }.chars() {
-            mask |= match class {
-                'u' => 0o700,
-                'g' => 0o070,
-                'o' => 0o007,
-                'a' => 0o777,
-                _ => return None,
-            };
-        }
-        let mut bits = 0;
-        for letter in how.chars().skip(1) {
-            bits |= match letter {
-                'r' => 0o444,
-                'w' => 0o222,
-                'x' => 0o111,
-                'X' if directory || mode & 0o111 != 0 => 0o111,
-                'X' | 's' | 't' => 0,
-                _ => return None,
-            };
-        }
-        match how.chars().next()? {
-            '+' => mode |= bits & mask,
-            '-' => mode &= !(bits & mask),
-            _ => mode = mode & !mask | bits & mask,
-        }
-    }
-    Some(mode)
-}
-
-pub async fn chmod(process: &mut Process) -> Outcome {
-    // `-x` removes a permission; it is no option.
-    let is_option = |argument: &&String| matches!(argument.as_str(), "-R" | "-v" | "-f" | "--recursive");
-    let recursive = process.arguments.iter().any(|argument| argument == "-R" || argument == "--recursive");
-    let operands: Vec<String> =
-        process.arguments.iter().filter(|argument| !is_option(argument)).cloned().collect();
-    let Some((change, names)) = operands.split_first().filter(|(_, names)| !names.is_empty()) else {
-        return Err(Failure::new("missing operand"));
-    };
-    let mut pending: Vec<String> = names.iter().rev().cloned().collect();
-    while let Some(name) = pending.pop() {
-        let full = process.path(&name);
-        let changed = sys::stat(&full, true).and_then(|found| {
-            let directory = found.kind == Kind::Directory;
-            if recursive && directory {
-                pending.extend(sys::list(&full)?.iter().map(|below| path::below(&name, below)));
-            }
-            let mode = permissions(change, found.mode, directory);
-            sys::set_mode(&full, mode.ok_or_else(|| io::Error::other(format!("invalid mode '{change}'")))?)
-        });
-        if let Err(error) = changed {
-            process.complain(format!("{name}: {}", describe(&error))).await;
-        }
-    }
-    Ok(process.code())
-}
-
-/// `chown`, `chgrp`: files in WebAssembly containers have no owner. This is only a note, so that scripts continue.
-pub async fn chown(process: &mut Process) -> Outcome {
-    let operands = process.arguments.iter().filter(|argument| !argument.starts_with('-'));
-    for name in operands.skip(1) {
-        process.stat(name).map_err(about(name))?;
-    }
-    let note = format!("{}: files have no owners here: nothing has changed\n", process.name);
-    process.errors.write(note.as_bytes()).await?;
-    Ok(0)
 }
 
 pub async fn truncate(process: &mut Process) -> Outcome {
@@ -299,24 +230,4 @@ pub async fn truncate(process: &mut Process) -> Outcome {
         resized.map_err(about(name))?;
     }
     Ok(0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::permissions;
-
-    #[test]
-    fn permissions_are_changed() {
-        for (text, mode, expected) in [
-            ("755", 0, Some(0o755)),
-            ("u+x", 0o644, Some(0o744)),
-            ("+x", 0o644, Some(0o755)),
-            ("go-r,u=rwx", 0o644, Some(0o700)),
-            ("a+X", 0o644, Some(0o644)),
-            ("q+x", 0, None),
-            ("99", 0, None),
-        ] {
-            assert_eq!(permissions(text, mode, false), expected, "{text}");
-        }
-    }
 }

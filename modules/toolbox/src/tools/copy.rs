@@ -5,8 +5,9 @@ use std::io;
 use crate::options::{Given, Known};
 use crate::path;
 use crate::process::{Failure, Outcome, Process, describe};
-use crate::sys::{self, File, How, Kind};
+use crate::sys::{self, File, How, Kind, Stat};
 use crate::tools::change::remove_all;
+use crate::tools::modes::{self, UNMASKED};
 
 /// How many bytes are copied at a time.
 const PIECE: usize = 256 << 10;
@@ -17,6 +18,7 @@ struct Copying {
     links: bool,
     /// Links inside directories are followed too.
     dereference: bool,
+    /// Times, modes and owners are kept.
     times: bool,
     force: bool,
 }
@@ -43,6 +45,8 @@ impl Copying {
                 let there = sys::stat(to, true).is_ok_and(|found| found.kind == Kind::Directory);
                 if !there {
                     sys::make_directory(to).map_err(about(to))?;
+                    // It must be writable until it is filled.
+                    modes::inherit(to, found.mode & UNMASKED | 0o700);
                 }
                 for name in sys::list(from).map_err(about(from))? {
                     self.copy(&path::below(from, &name), &path::below(to, &name), false)?;
@@ -53,18 +57,20 @@ impl Copying {
                 let _ = sys::remove_file(to);
                 return sys::symlink(&target, to).map_err(about(to));
             }
-            _ => self.copy_file(from, to)?,
+            _ => self.copy_file(from, &found, to)?,
         }
         if self.times {
             sys::set_modified(to, found.modified).map_err(about(to))?;
+            modes::inherit(to, found.mode);
+            // Only root can give a file away.
+            let _ = sys::set_owner(to, Some(found.owner), Some(found.group));
         }
         Ok(())
     }
 
-    fn copy_file(&self, from: &str, to: &str) -> Copied {
-        if let (Ok(one), Ok(other)) = (sys::stat(from, true), sys::stat(to, true))
-            && one.identity == other.identity
-        {
+    fn copy_file(&self, from: &str, found: &Stat, to: &str) -> Copied {
+        let existing = sys::stat(to, true).ok();
+        if existing.is_some_and(|existing| existing.identity == found.identity) {
             return Err((
                 from.to_owned(),
                 io::Error::other(format!("'{from}' and '{to}' are the same file")),
@@ -76,6 +82,9 @@ impl Copying {
             target = File::open(to, How::Write);
         }
         let target = target.map_err(|error| (to.to_owned(), error))?;
+        if existing.is_none() {
+            modes::inherit(to, found.mode & UNMASKED);
+        }
         let mut position = 0;
         loop {
             let bytes = source.read(PIECE, position).map_err(|error| (from.to_owned(), error))?;

@@ -164,6 +164,9 @@ pub async fn gzip(process: &mut Process) -> Outcome {
         let full = process.path(&target);
         let how = if given.has('f') { How::Write } else { How::Create };
         let file = Stream::file(sys::File::open(&full, how).map_err(about(&target))?);
+        if let Ok(found) = sys::stat(&process.path(&path), true) {
+            super::modes::inherit(&full, found.mode);
+        }
         let done = if unpacks { unpack(&input, &file).await } else { pack(&input, &file, level).await };
         if let Err(error) = done {
             let _ = sys::remove_file(&full);

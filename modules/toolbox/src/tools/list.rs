@@ -152,13 +152,20 @@ impl Looks {
             let date = format("%b %e %H:%M", &Date::at(found.modified));
             let arrow = target.as_ref().map(|target| format!(" -> {target}")).unwrap_or_default();
             process.out.line(format!(
-                "{node}{} {:>links$} root     root     {:>width$} {date} {name}{mark}{arrow}",
+                "{node}{} {:>links$} {:<8} {:<8} {:>width$} {date} {name}{mark}{arrow}",
                 mode(found),
                 found.links,
+                owner_name(found.owner),
+                owner_name(found.group),
                 self.size(found.size),
             ));
         }
     }
+}
+
+/// Containers have hardly any other names of users and groups.
+fn owner_name(id: u32) -> String {
+    if id == 0 { "root".to_owned() } else { id.to_string() }
 }
 
 /// `drwxr-xr-x`
@@ -217,8 +224,10 @@ pub async fn stat(process: &mut Process) -> Outcome {
                 'F' => Some(kind.to_owned()),
                 'h' => Some(found.links.to_string()),
                 'i' => Some(found.identity.to_string()),
-                'u' | 'g' => Some("0".to_owned()),
-                'U' | 'G' => Some("root".to_owned()),
+                'u' => Some(found.owner.to_string()),
+                'g' => Some(found.group.to_string()),
+                'U' => Some(owner_name(found.owner)),
+                'G' => Some(owner_name(found.group)),
                 'X' => Some(found.accessed.seconds.to_string()),
                 'Y' => Some(found.modified.seconds.to_string()),
                 'x' => Some(show(found.accessed)),
@@ -226,11 +235,15 @@ pub async fn stat(process: &mut Process) -> Outcome {
                 _ => None,
             }),
             None => format!(
-                "  File: {name}\n  Size: {}\tLinks: {}\t{kind}\nAccess: ({:04o}/{})\tUid: (0/root)\tGid: (0/root)\nAccess: {}\nModify: {}",
+                "  File: {name}\n  Size: {}\tLinks: {}\t{kind}\nAccess: ({:04o}/{})\tUid: ({}/{})\tGid: ({}/{})\nAccess: {}\nModify: {}",
                 found.size,
                 found.links,
                 found.mode,
                 mode(&found),
+                found.owner,
+                owner_name(found.owner),
+                found.group,
+                owner_name(found.group),
                 show(found.accessed),
                 show(found.modified),
             ),

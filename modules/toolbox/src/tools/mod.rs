@@ -14,6 +14,7 @@ pub mod find;
 pub mod grep;
 pub mod gzip;
 pub mod list;
+pub mod modes;
 pub mod names;
 pub mod net;
 pub mod print;

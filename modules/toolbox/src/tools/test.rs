@@ -155,11 +155,13 @@ impl<'a> Condition<'a> {
                 number < 3 && sys::is_terminal(number)
             }
             'v' => self.process.variable(operand).is_some(),
-            'e' | 'r' | 'w' | 'O' | 'G' | 'N' => found(|_| true),
+            'e' | 'O' | 'G' | 'N' => found(|_| true),
+            'r' => found(|found| found.may_read),
+            'w' => found(|found| found.may_write),
             'f' => found(|found| found.kind == Kind::File),
             'd' => found(|found| found.kind == Kind::Directory),
             's' => found(|found| found.size > 0),
-            // WASI has no permissions: every file counts as executable, because the toolbox can run scripts.
+            // In a container, the toolbox runs a script whatever its mode.
             'x' => found(|found| found.mode & 0o111 != 0 || cfg!(target_os = "wasi")),
             'h' | 'L' => {
                 sys::stat(&self.process.path(operand), false).is_ok_and(|found| found.kind == Kind::Link)

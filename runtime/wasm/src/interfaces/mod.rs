@@ -8,6 +8,7 @@
 //! and sharing. The SDK's clients of MQTT and Modbus are no interfaces of the node: they run in the guest, and other
 //! languages are composed with the Rust library as a component.
 
+mod attributes;
 mod blobs;
 mod config;
 mod cpu;
@@ -68,6 +69,7 @@ const INTERFACES: &[(&str, Define)] = &[
     ("sampan:lifecycle/updates@0.1.0", define!(lifecycle::bindings::sampan::lifecycle::updates)),
     ("sampan:tls/client@0.1.0", define!(tls::bindings::sampan::tls::client)),
     ("sampan:tls/server@0.1.0", define!(tls::bindings::sampan::tls::server)),
+    ("sampan:toolbox-files/attributes", define!(attributes::bindings::sampan::toolbox_files::attributes)),
     (TOOLBOX, define!(toolbox::bindings::sampan::toolbox::container)),
     ("spin-config", config::define_spin_v1),
     ("spin:key-value/key-value@3.0.0", define!(store::compat::spin::key_value::key_value)),

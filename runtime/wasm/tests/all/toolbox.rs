@@ -12,8 +12,8 @@ use super::node::{Node, TEST_TIMEOUT, container};
 #[path = "../../../../modules/toolbox/tests/all/cases.rs"]
 mod cases;
 
-/// Features that WebAssembly containers lack: permissions, and this machine's directories.
-const NATIVE: [&str; 3] = ["chmod", "/usr/bin", "/bin/.."];
+/// Features that WebAssembly containers lack: this machine's directories.
+const NATIVE: [&str; 2] = ["/usr/bin", "/bin/.."];
 /// The time limit for the whole table, also on a busy machine.
 const LIMIT: Duration = Duration::from_secs(600);
 

@@ -1,36 +1,38 @@
-//! Files by absolute paths, within the directories that the host has opened.
+//! Files by absolute paths.
 
 use std::io;
 
 use wasip2::clocks::wall_clock::Datetime;
 use wasip2::filesystem::preopens::get_directories;
 use wasip2::filesystem::types::{
-    Descriptor, DescriptorFlags, DescriptorStat, DescriptorType, ErrorCode, NewTimestamp, OpenFlags,
-    PathFlags,
+    Descriptor, DescriptorFlags, DescriptorType, ErrorCode, NewTimestamp, OpenFlags, PathFlags,
 };
 use wasip2::io::streams::OutputStream;
 
 use crate::sys::{How, Kind, Stat, Time};
 
+#[allow(unsafe_code, missing_docs, clippy::all)]
+mod generated {
+    wit_bindgen::generate!({ path: "files.wit", world: "files" });
+}
+use generated::sampan::toolbox_files::attributes;
+
 thread_local! {
-    /// The opened directories, deepest first.
-    static OPENED: Vec<(Descriptor, String)> = {
-        let mut opened = get_directories();
-        opened.sort_by_key(|(_, path)| std::cmp::Reverse(path.trim_end_matches('/').len()));
-        opened
-    };
+    /// The root directory, which leads to all volumes.
+    static ROOT: Option<Descriptor> = get_directories().into_iter().find(|(_, path)| path == "/").map(|(root, _)| root);
 }
 
-/// Finds the opened directory that contains a path, and calls `act` with it and the path within it.
+/// Calls `act` with the root directory and the path within it.
 fn within<T>(path: &str, act: impl FnOnce(&Descriptor, &str) -> Result<T, ErrorCode>) -> io::Result<T> {
-    OPENED.with(|opened| {
-        let found = opened.iter().find_map(|(directory, root)| {
-            let rest = path.strip_prefix(root.trim_end_matches('/'))?;
-            (rest.is_empty() || rest.starts_with('/')).then_some((directory, rest.trim_matches('/')))
-        });
-        let (directory, below) = found.ok_or(io::ErrorKind::NotFound)?;
-        act(directory, if below.is_empty() { "." } else { below }).map_err(error)
-    })
+    ROOT.with(|root| act(root.as_ref().ok_or(io::ErrorKind::NotFound)?, below_root(path)).map_err(error))
+}
+
+fn below_root(path: &str) -> &str {
+    Some(path.trim_matches('/')).filter(|below| !below.is_empty()).unwrap_or(".")
+}
+
+fn from_errno(number: u16) -> io::Error {
+    io::Error::from_raw_os_error(number.into())
 }
 
 fn error(code: ErrorCode) -> io::Error {
@@ -129,29 +131,27 @@ fn flags(follow: bool) -> PathFlags {
 }
 
 pub fn stat(path: &str, follow: bool) -> io::Result<Stat> {
-    let (found, hash): (DescriptorStat, _) = within(path, |directory, below| {
-        let found = directory.stat_at(flags(follow), below)?;
-        Ok((found, directory.metadata_hash_at(flags(follow), below).map_or(0, |hash| hash.lower)))
-    })?;
-    let kind = kind(found.type_);
+    let found = within(path, |directory, below| directory.stat_at(flags(follow), below))?;
+    let attributes::Attributes { inode, mode, owner, group, may_read, may_write } =
+        attributes::get(path, follow).map_err(from_errno)?;
     Ok(Stat {
-        kind,
+        kind: kind(found.type_),
         size: found.size,
         links: found.link_count,
         modified: time(found.data_modification_timestamp),
         accessed: time(found.data_access_timestamp),
-        mode: match kind {
-            Kind::Directory => 0o755,
-            Kind::Link => 0o777,
-            _ => 0o644,
-        },
-        identity: hash,
+        mode,
+        owner,
+        group,
+        may_read,
+        may_write,
+        identity: inode,
     })
 }
 
-/// The names in a directory, including the opened directories directly below it.
+/// The names in a directory.
 pub fn list(path: &str) -> io::Result<Vec<String>> {
-    let mut names = within(path, |directory, below| {
+    within(path, |directory, below| {
         let flags = DescriptorFlags::READ;
         let directory = directory.open_at(PathFlags::SYMLINK_FOLLOW, below, OpenFlags::DIRECTORY, flags)?;
         let entries = directory.read_directory()?;
@@ -160,62 +160,27 @@ pub fn list(path: &str) -> io::Result<Vec<String>> {
             names.push(entry.name);
         }
         Ok(names)
-    })?;
-    let above = path.trim_end_matches('/');
-    OPENED.with(|opened| {
-        for (_, root) in opened {
-            if let Some(name) = root.strip_prefix(above).and_then(|rest| rest.strip_prefix('/'))
-                && !name.is_empty()
-                && !name.contains('/')
-                && !names.iter().any(|known| known == name)
-            {
-                names.push(name.to_owned());
-            }
-        }
-    });
-    Ok(names)
+    })
 }
 
 pub fn make_directory(path: &str) -> io::Result<()> {
-    within(path, |directory, below| match below {
-        "." => Err(ErrorCode::Exist),
-        below => directory.create_directory_at(below),
-    })
+    within(path, |directory, below| directory.create_directory_at(below))
 }
 
 pub fn remove_directory(path: &str) -> io::Result<()> {
-    within(path, |directory, below| match below {
-        "." => Err(ErrorCode::Busy),
-        below => directory.remove_directory_at(below),
-    })
+    within(path, |directory, below| directory.remove_directory_at(below))
 }
 
 pub fn remove_file(path: &str) -> io::Result<()> {
     within(path, |directory, below| directory.unlink_file_at(below))
 }
 
-/// Calls `act` with the opened directories of two paths.
-fn between(
-    from: &str,
-    to: &str,
-    act: impl FnOnce(&Descriptor, &str, &Descriptor, &str) -> Result<(), ErrorCode>,
-) -> io::Result<()> {
-    let mut outcome = Ok(());
-    within(from, |from, from_below| {
-        outcome = within(to, |to, to_below| act(from, from_below, to, to_below));
-        Ok(())
-    })?;
-    outcome
-}
-
 pub fn rename(from: &str, to: &str) -> io::Result<()> {
-    between(from, to, |from, from_below, to, to_below| from.rename_at(from_below, to, to_below))
+    within(from, |root, from| root.rename_at(from, root, below_root(to)))
 }
 
 pub fn link(target: &str, path: &str) -> io::Result<()> {
-    between(target, path, |from, from_below, to, to_below| {
-        from.link_at(PathFlags::empty(), from_below, to, to_below)
-    })
+    within(target, |root, target| root.link_at(PathFlags::empty(), target, root, below_root(path)))
 }
 
 pub fn symlink(target: &str, path: &str) -> io::Result<()> {
@@ -233,7 +198,10 @@ pub fn set_modified(path: &str, time: Time) -> io::Result<()> {
     })
 }
 
-/// WASI has no permissions: only the file's existence is checked.
-pub fn set_mode(path: &str, _: u32) -> io::Result<()> {
-    stat(path, true).map(drop)
+pub fn set_mode(path: &str, mode: u32) -> io::Result<()> {
+    attributes::set_mode(path, mode).map_err(from_errno)
+}
+
+pub fn set_owner(path: &str, owner: Option<u32>, group: Option<u32>) -> io::Result<()> {
+    attributes::set_owner(path, owner, group).map_err(from_errno)
 }

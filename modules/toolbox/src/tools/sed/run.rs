@@ -116,6 +116,10 @@ impl<'a> Editor<'a> {
             let full = process.path(path);
             let temporary = format!("{full}.sed{:x}", sys::random());
             let output = sys::File::open(&temporary, How::Create).map_err(about(path))?;
+            if let Ok(found) = sys::stat(&full, true) {
+                crate::tools::modes::inherit(&temporary, found.mode);
+                let _ = sys::set_owner(&temporary, Some(found.owner), Some(found.group));
+            }
             let mut inner = process.child("sed", Vec::new());
             inner.out = crate::process::Out::new(Stream::file(output));
             self.number = 0;

@@ -80,7 +80,7 @@ pub async fn extract(process: &mut Process, given: &Given, input: Stream, lists:
             times.push((path::join(&directory, &header.name), header.time()));
         }
         if header.kind == b'0' {
-            let _ = sys::set_mode(&path::join(&directory, &header.name), header.mode);
+            crate::tools::modes::inherit(&path::join(&directory, &header.name), header.mode);
         }
     }
     // Extracting files changes their directories' times, so those are set last.
@@ -229,6 +229,10 @@ fn describe_entry(header: &Header) -> String {
         accessed: header.time(),
         mode: header.mode,
         identity: 0,
+        owner: 0,
+        group: 0,
+        may_read: true,
+        may_write: true,
     };
     let date = format("%F %R", &Date::at(header.time()));
     let target = if header.target.is_empty() { String::new() } else { format!(" -> {}", header.target) };
