@@ -173,6 +173,9 @@ pub struct ContainerConfig {
     pub args: Vec<String>,
     /// Environment variables; of several entries with the same name the last is valid. The image's variables come before.
     pub env: Vec<(String, String)>,
+    /// The names among these that only link to a Service. A program that cannot take them all goes without the first ones.
+    #[serde(default)]
+    pub service_links: Vec<String>,
     /// Working directory; `None`: the image's, else `/`.
     pub working_dir: Option<String>,
     /// Its mounts.

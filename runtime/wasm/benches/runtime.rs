@@ -104,6 +104,7 @@ impl Bench {
             command: vec![],
             args: vec![],
             env: vec![],
+            service_links: Vec::new(),
             working_dir: None,
             host_mounts: Vec::new(),
             mounts: vec![],

@@ -11,6 +11,7 @@ use wasmtime::component;
 use wasmtime_wasi::{I32Exit, p1};
 use wasmtime_wasi_http::handler::ProxyPre;
 
+use crate::container::variables::Environment;
 use crate::guest::mismatch::InterfaceMismatch;
 use crate::guest::program::{CommandPre, HandlerPre, Imports, Program, RunMode, SpinV1Pre};
 use crate::guest::{CoreGuest, Guest, P2_VERSION, P3_VERSION, candidates, files, sockets};
@@ -153,22 +154,25 @@ fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Li
     }
     sockets::add_to_linker(&mut linker)?;
     files::add_to_linker(linker.allow_shadowing(true))?;
-    define_environment(&mut linker, P2_VERSION)?;
+    define_environment(&mut linker, P2_VERSION, |guest| guest.container().fitted_environment(&guest.launch))?;
     if engine.get_concurrency_support() {
-        define_environment(&mut linker, P3_VERSION)?;
+        define_environment(&mut linker, P3_VERSION, |guest| guest.launch.visible_environment())?;
     }
     linker.allow_shadowing(false);
     Ok(linker)
 }
 
 /// Lets instances read their container's environment, of which wasmtime's function would need a copy for each.
-fn define_environment(linker: &mut component::Linker<Guest>, version: &str) -> wasmtime::Result<()> {
-    linker.instance(&format!("wasi:cli/environment@{version}"))?.func_wrap(
-        "get-environment",
-        |store: wasmtime::StoreContextMut<'_, Guest>, (): ()| {
-            Ok((store.data().launch.environment().clone(),))
-        },
-    )
+fn define_environment(
+    linker: &mut component::Linker<Guest>,
+    version: &str,
+    read: fn(&Guest) -> Environment,
+) -> wasmtime::Result<()> {
+    linker
+        .instance(&format!("wasi:cli/environment@{version}"))?
+        .func_wrap("get-environment", move |store: wasmtime::StoreContextMut<'_, Guest>, (): ()| {
+            Ok((read(store.data()),))
+        })
 }
 
 fn core_linker(engine: &wasmtime::Engine) -> wasmtime::Result<wasmtime::Linker<CoreGuest>> {

@@ -52,6 +52,7 @@ impl Subject for Fake {
             command,
             args: vec![],
             env: vec![],
+            service_links: Vec::new(),
             working_dir: None,
             host_mounts: Vec::new(),
             mounts: vec![],

@@ -112,6 +112,7 @@ pub async fn build(
         image: container.image.clone().unwrap_or_default(),
         command: built.command,
         args: built.args,
+        service_links: env::links::optional(container, &services, &built.env),
         env: built.env,
         host_mounts: host_mounts(context, request),
         working_dir: container.working_dir.clone().filter(|directory| !directory.is_empty()),

@@ -6,6 +6,7 @@ pub mod error;
 pub mod expand;
 pub mod field;
 pub mod file;
+pub mod links;
 pub mod refs;
 pub mod resource;
 

@@ -32,6 +32,7 @@ pub(crate) fn container(image_id: &str, attempt: u32, command: &[&str]) -> Conta
         command: command.iter().map(ToString::to_string).collect(),
         args: vec![],
         env: vec![("OWN".into(), "1".into())],
+        service_links: Vec::new(),
         working_dir: None,
         host_mounts: Vec::new(),
         mounts: vec![],

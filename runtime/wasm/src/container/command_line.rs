@@ -1,5 +1,7 @@
 //! Arguments and environment of a guest, from the pod's spec and the image's configuration.
 
+use std::collections::HashMap;
+
 use sampan_cri::ContainerConfig;
 
 /// The image's defaults for its arguments and environment.
@@ -55,8 +57,10 @@ pub(crate) fn environment(
         None => (entry.clone(), String::new()),
     });
     let mut environment: Vec<(String, String)> = Vec::new();
+    let mut positions = HashMap::new();
     for (name, value) in own.chain(images).chain(config.env.iter().cloned()) {
-        match environment.iter_mut().find(|(known, _)| *known == name) {
+        let position = *positions.entry(name.clone()).or_insert(environment.len());
+        match environment.get_mut(position) {
             Some(entry) => entry.1 = value,
             None => environment.push((name, value)),
         }
@@ -91,6 +95,7 @@ mod tests {
             command: own(command),
             args: own(args),
             env: vec![],
+            service_links: Vec::new(),
             working_dir: None,
             host_mounts: Vec::new(),
             mounts: vec![],

@@ -1,5 +1,5 @@
 //! A container's configuration values: the files of a directory, read at each call so that values follow a mounted
-//! ConfigMap, and then the environment.
+//! ConfigMap, and then the environment. A component of a Spin application has only the values that its manifest gives it.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -21,13 +21,13 @@ struct Sources<'a> {
 
 impl<'a> Sources<'a> {
     fn of(launch: &'a Launch) -> io::Result<Self> {
-        let path = launch.variable("SAMPAN_CONFIG_DIR").unwrap_or("/etc/config");
-        Ok(Self { directory: launch.directory(path.as_ref())?, launch })
+        Ok(Self { directory: launch.directory(launch.config_directory())?, launch })
     }
 
     fn get(&self, key: &str) -> io::Result<Option<String>> {
         match self.spin(SPIN_TEMPLATE, key) {
             Some(template) => expand(template, &|name| self.plain(name)).map(Some),
+            None if self.launch.grants.is_some() => Ok(None),
             None => self.plain(key),
         }
     }
@@ -118,6 +118,13 @@ pub(crate) fn resolve(launch: &Launch, template: &str) -> io::Result<String> {
 /// The present value of a key.
 pub(crate) async fn get(launch: &Arc<Launch>, key: String) -> io::Result<Option<String>> {
     launch.blocking(move |launch| Sources::of(launch)?.get(&key)).await
+}
+
+/// The same for a setting that the node itself reads.
+pub(crate) async fn setting(launch: &Arc<Launch>, key: &'static str) -> io::Result<Option<String>> {
+    let read =
+        move |sources: Sources<'_>| sources.get(key)?.map_or_else(|| sources.plain(key), |own| Ok(Some(own)));
+    launch.blocking(move |launch| read(Sources::of(launch)?)).await
 }
 
 /// The present values of all keys that have text.

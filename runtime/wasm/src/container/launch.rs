@@ -1,8 +1,9 @@
 //! The data that a container's instances are started with: built for the first instance, then shared.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use sampan_cri::ContainerConfig;
 use sampan_images::ImageConfig;
@@ -11,6 +12,7 @@ use super::command_line::{ImageDefaults, arguments, environment, working_directo
 use super::commands::MAIN;
 use super::grants::Grants;
 use super::state_directory::{self, StateKind};
+use super::variables::{self, Environment};
 use crate::account::FileThreads;
 use crate::fs::{Handle, Tree, inside};
 
@@ -19,7 +21,9 @@ pub(crate) struct Launch {
     /// The number of the program in its container.
     pub number: u32,
     arguments: Vec<String>,
-    environment: Arc<[(String, String)]>,
+    environment: Environment,
+    /// The part of it that fits into a component, from the first call for that on.
+    pub(super) fitted: OnceLock<Environment>,
     working_dir: String,
     /// The container's files.
     pub tree: Arc<Tree>,
@@ -27,6 +31,15 @@ pub(crate) struct Launch {
     pub threads: FileThreads,
     /// What a component of a Spin application may use; `None` for other programs, which may use everything.
     pub grants: Option<Arc<Grants>>,
+    /// What such a component sees of its container.
+    view: Option<View>,
+}
+
+/// A container without the variables of its Spin application. The node reads those for each component.
+#[derive(Clone)]
+struct View {
+    variables: Arc<BTreeSet<String>>,
+    tree: Arc<Tree>,
 }
 
 /// The image's defaults for arguments and environment.
@@ -66,6 +79,8 @@ impl Launch {
             tree,
             threads,
             grants: None,
+            view: None,
+            fitted: OnceLock::new(),
         }
     }
 
@@ -83,7 +98,26 @@ impl Launch {
             tree: self.tree.clone(),
             threads: self.threads.clone(),
             grants: None,
+            view: None,
+            fitted: OnceLock::new(),
         }
+    }
+
+    /// The same for a command that is this program itself, and has its permissions.
+    #[must_use]
+    pub(crate) fn of_request(&self, arguments: Vec<String>, variables: Vec<(String, String)>) -> Self {
+        Self { grants: self.grants.clone(), view: self.view.clone(), ..self.of_command(arguments, variables) }
+    }
+
+    /// Makes it a component of a Spin application with these variables, and with other components or without.
+    pub(super) fn confine(&mut self, grants: Grants, variables: Arc<BTreeSet<String>>, has_siblings: bool) {
+        let tree = if has_siblings {
+            Arc::new(self.tree.without(self.config_directory()))
+        } else {
+            self.tree.clone()
+        };
+        self.grants = Some(Arc::new(grants));
+        self.view = Some(View { variables, tree });
     }
 
     /// The program and its arguments.
@@ -96,9 +130,22 @@ impl Launch {
         self.arguments.join(" ")
     }
 
-    /// The environment variables.
-    pub(crate) fn environment(&self) -> &Arc<[(String, String)]> {
+    /// The container's environment variables.
+    pub(crate) fn environment(&self) -> &Environment {
         &self.environment
+    }
+
+    /// Those that its guests may see.
+    pub(crate) fn visible_environment(&self) -> Environment {
+        match &self.view {
+            Some(view) => variables::without_application(&self.environment, &view.variables),
+            None => self.environment.clone(),
+        }
+    }
+
+    /// The directory with the files of its configuration.
+    pub(super) fn config_directory(&self) -> &Path {
+        self.variable("SAMPAN_CONFIG_DIR").unwrap_or("/etc/config").as_ref()
     }
 
     /// The value of an environment variable.
@@ -143,10 +190,12 @@ impl Launch {
 
     /// See [`Tree::open_preopens`].
     pub(crate) async fn open_preopens(self: &Arc<Self>) -> io::Result<Vec<(String, Handle)>> {
+        let open =
+            |launch: &Self| launch.view.as_ref().map_or(&launch.tree, |view| &view.tree).open_preopens();
         // Waiting for a thread would take a good part of a request's time.
         if self.tree.volumes().all(|(_, volume)| volume.is_local()) {
-            return self.tree.open_preopens();
+            return open(self);
         }
-        Box::pin(self.blocking(|launch| launch.tree.open_preopens())).await
+        Box::pin(self.blocking(open)).await
     }
 }

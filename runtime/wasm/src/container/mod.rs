@@ -13,11 +13,13 @@ mod launch;
 pub(crate) mod profile;
 pub(crate) mod requests;
 pub(crate) mod state_directory;
+pub(crate) mod variables;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Once, OnceLock, Weak};
 use std::time::SystemTime;
 
 use parking_lot::Mutex;
@@ -35,6 +37,7 @@ pub(crate) use self::launch::Launch;
 use self::launch::defaults;
 use self::profile::Profiler;
 use self::requests::Requests;
+use self::variables::{Adapter, Environment};
 use crate::account::heap::Owner;
 use crate::account::{Account, FileThreads};
 use crate::fs::{self, Contents, Layout, Mounter, NameFiles, OwnFiles, Plan, Scratch, User, Volumes};
@@ -88,6 +91,11 @@ pub(crate) struct Container {
     plan: Plan,
     name_files: NameFiles,
     is_toolbox: bool,
+    adapter: Adapter,
+    /// The names of its Spin application's variables.
+    variables: Arc<BTreeSet<String>>,
+    /// Whether its pod has got the warning that its variables do not fit.
+    warned_of_variables: Once,
     /// Its private directory, if that may pass to another container.
     scratch: OnceLock<Arc<Scratch>>,
     /// Held while its files are created: that goes on when the request or the command that began it has ended.
@@ -127,6 +135,10 @@ pub(crate) struct ContainerParts {
     pub name_files: NameFiles,
     /// Whether its image is the toolbox.
     pub is_toolbox: bool,
+    /// The kind of adapter that its components may have.
+    pub adapter: Adapter,
+    /// The names of its Spin application's variables.
+    pub variables: BTreeSet<String>,
     /// The threads for its blocking calls.
     pub threads: FileThreads,
     /// The node's volumes.
@@ -166,6 +178,9 @@ impl Container {
             plan: making.plan,
             name_files: making.name_files,
             is_toolbox: making.is_toolbox,
+            adapter: making.adapter,
+            variables: Arc::new(making.variables),
+            warned_of_variables: Once::new(),
             scratch: OnceLock::new(),
             commands: Commands::default(),
             launches: (0..making.components).map(|_| OnceCell::new()).collect(),
@@ -322,9 +337,11 @@ impl Container {
         let mut launch = Launch::new(&self.config, image, self.net.hostname(), tree, self.threads.clone());
         let Some(permissions) = image.permissions.clone() else { return Ok(Arc::new(launch)) };
         let log = self.log.clone();
+        let variables = self.variables.clone();
+        let has_siblings = self.launches.len() > 1;
         let granted = self.threads.run(move || {
             let grants = Grants::resolve(permissions, |template| config::resolve(&launch, template), log)?;
-            launch.grants = Some(Arc::new(grants));
+            launch.confine(grants, variables, has_siblings);
             Ok(Arc::new(launch))
         });
         Owner::NODE.poll(granted).await
@@ -337,6 +354,19 @@ impl Container {
     pub(crate) fn launched(&self) -> io::Result<&Arc<Launch>> {
         let launch = self.launches.first().and_then(OnceCell::get);
         launch.ok_or_else(|| io::Error::other("the container has not started"))
+    }
+
+    /// The variables for a component of WASI 0.2 that is started with `launch`.
+    pub(crate) fn fitted_environment(&self, launch: &Launch) -> Environment {
+        let fit = || {
+            let all = launch.visible_environment();
+            let fitted = self.adapter.fit(&all, &self.config.service_links);
+            if let Some(warning) = fitted.warning(all.len()) {
+                self.warned_of_variables.call_once(|| self.account.event("TooManyVariables", &warning));
+            }
+            fitted.environment
+        };
+        launch.fitted.get_or_init(fit).clone()
     }
 
     /// Its client for outgoing requests; the first call creates it.

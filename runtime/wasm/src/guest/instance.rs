@@ -92,7 +92,7 @@ async fn core(
     mut start: InstanceContext<'_>,
 ) -> wasmtime::Result<()> {
     let files = CoreFiles::new(start.launch, start.streams).await?;
-    let wasi = start.wasi.envs(start.launch.environment()).build_p1();
+    let wasi = start.wasi.envs(&start.launch.visible_environment()).build_p1();
     let guest = CoreGuest { wasi, files, account: start.account };
     let mut store = limited_store(pre.module().engine(), guest, start.container)?;
     let instance = pre.instantiate_async(&mut store).await?;

@@ -57,6 +57,8 @@ pub(crate) struct Imports {
     pub shutdown: bool,
     /// Whether it is the toolbox, which alone imports that interface.
     pub toolbox: bool,
+    /// The kind of adapter that it may have.
+    pub adapter: crate::container::variables::Adapter,
     /// The names of the embedding program's interfaces among them.
     pub custom: Vec<&'static str>,
 }

@@ -88,11 +88,10 @@ impl Wagi {
         let own = component.launch().await?;
         let account = component.wait_for_room(&own, priority(&head.extensions)).await?;
         has_instance.store(true, Relaxed);
-        let mut launch = own.of_command(
+        let launch = own.of_request(
             cgi::arguments(&self.argv, &head.uri),
             cgi::environment(head, matched, client, body.len()),
         );
-        launch.grants.clone_from(&own.grants);
         let launch = Arc::new(launch);
         let output = MemoryOutputPipe::new(limit);
         let mut start = component.start(&launch, account);

@@ -34,7 +34,7 @@ async fn threshold(container: &Container, host: Option<&HostState>, launch: &Arc
     {
         return level;
     }
-    let name = config::get(launch, "LOG_LEVEL".to_owned()).await.ok().flatten();
+    let name = config::setting(launch, "LOG_LEVEL").await.ok().flatten();
     let name = name.as_deref().unwrap_or("info").trim().to_ascii_uppercase().replace("WARNING", "WARN");
     let known = NAMES.iter().position(|known| *known == name);
     let level = known.unwrap_or(Level::Info as usize);

@@ -27,6 +27,7 @@ mod toolbox;
 use wasmtime::component::{Component, HasSelf, Linker, LinkerInstance, Resource};
 
 use self::custom::CustomInterfaces;
+use crate::container::variables::Adapter;
 use crate::guest::Guest;
 use crate::guest::program::Imports;
 
@@ -147,6 +148,7 @@ pub(crate) fn define(
 ) -> wasmtime::Result<Imports> {
     let mut imports = Imports::default();
     for (name, _) in component.component_type().imports(component.engine()) {
+        imports.adapter = imports.adapter.max(Adapter::of_import(name));
         if let Some((known, define)) = custom.find(name) {
             define(&mut linker.instance(name)?)?;
             imports.any = true;

@@ -110,6 +110,7 @@ fn container(image_id: String) -> ContainerConfig {
         command: Vec::new(),
         args: Vec::new(),
         env: Vec::new(),
+        service_links: Vec::new(),
         working_dir: None,
         host_mounts: Vec::new(),
         mounts: Vec::new(),

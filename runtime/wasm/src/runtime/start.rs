@@ -142,6 +142,12 @@ impl Inner {
             plan,
             name_files,
             is_toolbox: program.imports.toolbox,
+            adapter: program
+                .components()
+                .map(|component| component.imports.adapter)
+                .max()
+                .unwrap_or_default(),
+            variables: crate::container::variables::of_application(&program.config),
             threads,
             volumes: self.volumes.clone(),
             account,

@@ -256,6 +256,7 @@ pub(crate) fn container(image_id: &str) -> ContainerConfig {
         command: vec![],
         args: vec![],
         env: vec![],
+        service_links: Vec::new(),
         working_dir: None,
         host_mounts: Vec::new(),
         mounts: vec![],
