@@ -37,6 +37,7 @@ impl Handle {
 
     pub(crate) fn link(&self, path: &Path, last: LastLink, to: &Self, new_path: &Path) -> io::Result<()> {
         let old = match self.resolve(path, last, Lookup::Blocking)? {
+            Target::Entry(entry) if entry.existing()?.is_directory() => return Err(Errno::PERM.into()),
             Target::Entry(entry) if !entry.is_mounted => entry,
             _ => return Err(Errno::XDEV.into()),
         };

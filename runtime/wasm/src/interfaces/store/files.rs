@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn keys_stay_apart_on_a_file_system_that_ignores_case() {
         let root = tempfile::tempdir().unwrap();
-        let directory = File::open(root.path()).unwrap();
+        let directory = std::sync::Arc::<crate::fs::Volumes>::default().mount_for_test(root.path());
         std::fs::write(root.path().join("Photo.JPG"), "").unwrap();
         for (key, expected) in [
             ("key-1", "key-1"),

@@ -62,6 +62,10 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
     define!(linker, fd_filestat_set_times(fd: u32, accessed: u64, modified: u64, flags: i32), |call| {
         Ok(call.descriptor(fd)?.set_times(times(accessed, modified, flags)?).await?)
     });
+    define!(linker, fd_allocate(fd: u32, _: u64, _: u64), |call| {
+        call.descriptor(fd)?.check_writable()?;
+        Err(Errno::Notsup.into())
+    });
     define_refusals(linker)
 }
 
@@ -72,7 +76,6 @@ fn define_refusals(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
             define!(linker, $name(fd: u32 $(, _: $type)*), |call| call.slot(fd).and(Err(Errno::$error.into())))
         };
     }
-    refuse!(fd_allocate(u64, u64), Notsup);
     refuse!(fd_fdstat_set_rights(u64, u64), Notsup);
     refuse!(sock_accept(u32, u32), Notsock);
     refuse!(sock_recv(u32, u32, u32, u32, u32), Notsock);
