@@ -28,6 +28,33 @@ async fn exit_codes_arrive_whole_from_every_kind_of_guest() {
 }
 
 #[tokio::test]
+async fn a_call_stack_follows_the_memory_limit_also_between_host_calls() {
+    let node = Node::new();
+    let pod = node.pod("127.42.1.90").await;
+    // Its 400 values make large frames, so it takes about 6 MiB of stack with little fuel, and returns before a host call.
+    let locals = 1..=400;
+    let load: String =
+        locals.clone().map(|n| format!("(local.set {n} (i64.load offset={n} (local.get 0)))")).collect();
+    let store: String =
+        locals.map(|n| format!("(i64.store offset={n} (local.get 0) (local.get {n}))")).collect();
+    let deep = format!(
+        "(func $deep (param i32) (local {})
+          (if (i32.lt_s (local.get 0) (i32.const 0)) (then {load} (call $deep (i32.const 0)) {store}))
+          (if (local.get 0) (then (call $deep (i32.sub (local.get 0) (i32.const 1))))))
+         (func $recurse",
+        "i64 ".repeat(400)
+    );
+    let start = "(call $deep (i32.const 2000)) (call $print (i32.const 1) (i32.const 1024) (i32.const 3))";
+    let image = node.image(Flavor::CoreP1, &text::core("up\\n", start).replace("(func $recurse", &deep));
+    for (limit, code) in [(16, 0), (4, 139)] {
+        let mut config = container(&image);
+        config.log_path = format!("guest/{limit}.log").into();
+        config.resources.memory_limit_bytes = Some(limit << 20);
+        assert_eq!(pod.run(config).await.1.code, code, "{limit} MiB");
+    }
+}
+
+#[tokio::test]
 async fn traps_are_errors_with_their_text_in_the_log() {
     let node = Node::new();
     let pod = node.pod("127.42.1.1").await;

@@ -1,9 +1,11 @@
 //! Databases, objects, secrets and broadcasts.
 
 use std::fs;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::symlink;
 use std::time::{Duration, Instant};
 
+use rustix::fs::{FlockOperation, fcntl_lock};
 use sampan_cri::ContainerRuntime as _;
 
 use super::interfaces::Guest;
@@ -67,8 +69,39 @@ async fn a_query_has_only_its_containers_memory_and_time_and_a_killed_one_leaves
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(begun.elapsed() >= Duration::from_secs(1));
+    // The `sqlite3` command would otherwise take the journal for that of a crash, and roll it back.
+    let database = fs::File::open(guest.node.path("volume/default.db")).unwrap();
+    assert!(fcntl_lock(&database, FlockOperation::NonBlockingLockShared).is_err());
     guest.node.runtime.stop_container(&id, Duration::ZERO).await.unwrap();
     guest.check(&[("sql default SELECT count(*) FROM t", "[[Value::Integer(0)]]")]).await;
+}
+
+#[tokio::test]
+async fn a_commit_waits_for_a_reader_with_the_locks_of_sqlite_on_linux() {
+    let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
+    let not_text =
+        ("sql default SELECT CAST(x'ff' AS TEXT)", r#"error: Error::Io("a text of the result is not UTF-8"#);
+    guest.check(&[("sql default CREATE TABLE t (n)", "[]"), not_text]).await;
+    let path = guest.node.path("volume/default.db");
+    let (reader, before) = (fs::File::open(&path).unwrap(), fs::read(&path).unwrap());
+    // This locks the bytes of SQLite's readers, as SQLite does: for the process, until it closes any descriptor of the file.
+    let readers =
+        libc::flock { l_type: libc::F_RDLCK as _, l_whence: 0, l_start: 0x4000_0002, l_len: 510, l_pid: 0 };
+    #[allow(unsafe_code, reason = "rustix locks only whole files")]
+    // SAFETY: the descriptor is open, and the command takes this structure.
+    let result = unsafe { libc::fcntl(reader.as_raw_fd(), libc::F_SETLK, &raw const readers) };
+    assert_eq!(result, 0);
+
+    let (begun, id) = (Instant::now(), guest.start(&["sql default INSERT INTO t VALUES (1)"]).await);
+    while !guest.node.path("volume/default.db-journal").exists() {
+        assert!(begun.elapsed() < super::node::TEST_TIMEOUT, "{:?}", guest.node.log(&id).await);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert!(std::io::Read::bytes(std::io::BufReader::new(&reader)).map(Result::unwrap).eq(before));
+    drop(reader);
+    assert_eq!(guest.output(&id).await, ["[]"]);
+    guest.check(&[("sql default SELECT n FROM t", "[[Value::Integer(1)]]")]).await;
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use sampan_cri::{ContainerConfig, ContainerId, ContainerRuntime as _};
+use sampan_cri::{ContainerConfig, ContainerId, ContainerRuntime as _, Mount};
 use sampan_wasm::artifact::Compiler;
 use sampan_wasm::engine::Engines;
 use sampan_wasm::{ImageStore, RuntimeConfig, WasmRuntime};
@@ -221,6 +221,40 @@ async fn a_store_needs_a_permission_and_a_required_variable_a_value() {
     let id = pod.start(config).await;
     app.check(&[("/a", 200, r#"secret! true ["a"]"#), ("/b", 200, "AccessDenied")]).await;
     app.node.logs(&id, |line| line.contains("\"default\"; add it to key_value_stores")).await;
+}
+
+#[tokio::test]
+async fn a_component_gets_only_its_own_variables() {
+    let app = Application::new("127.42.83.90");
+    app.guest("spinguest.wasm");
+    app.guest("testguest-core.wasm");
+    app.write("config/filed", "hidden 1");
+    let mut config = app.import(
+        "[variables]
+        filed = { required = true, secret = true }
+        named = { required = true }
+        token = { required = true }
+        usual = { default = 'hidden 2' }
+        [[trigger.http]]
+        route = '/own'
+        component = { source = 'spinguest.wasm', key_value_stores = ['default'], variables = { own = '{{ filed }}, {{ token }}' } }
+        [[trigger.http]]
+        route = '/...'
+        component = { source = 'spinguest.wasm', key_value_stores = ['default'] }
+        [[trigger.http]]
+        route = '/cgi'
+        component = { source = 'testguest-core.wasm' }
+        executor = { type = 'wagi', argv = 'cgi print Status: 200 then print then env then read /etc/config/filed' }",
+    );
+    let variables = [("named", "hidden 3"), ("SPIN_VARIABLE_TOKEN", "hidden 4"), ("SHARED", "shown")];
+    config.env = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let host_path = app.directory.path().join("config");
+    config.mounts.push(Mount { container_path: "/etc/config".into(), host_path, read_only: true });
+    app.start(config).await;
+    app.check(&[("/own", 200, "hidden 1, hidden 4"), ("/cgi", 200, "SHARED=shown")]).await;
+    app.check(&["/filed", "/named", "/token", "/usual"].map(|path| (path, 200, "Undefined"))).await;
+    let seen = get(&format!("{}:8080", app.address), &request("/cgi")).await;
+    assert!(!seen.contains("hidden"), "{seen}");
 }
 
 #[tokio::test]

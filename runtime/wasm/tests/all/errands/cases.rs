@@ -24,6 +24,7 @@ pub(super) struct Case {
     pub(super) groups: Vec<i64>,
     pub(super) read_only_root: bool,
     pub(super) env: Vec<(String, String)>,
+    pub(super) service_links: Vec<String>,
     pub(super) memory_limit_bytes: Option<u64>,
     needs_sockets: bool,
     pub(super) errands: Vec<Errand>,
@@ -150,9 +151,11 @@ impl Case {
             ["supplementalGroup", group] => self.groups.push(group.parse().ok()?),
             ["readOnlyRootFilesystem"] => self.read_only_root = true,
             ["variable", name, value] => self.env.push((name.to_owned(), value.to_owned())),
-            ["variables", count, prefix, value] => {
-                let numbers = 0..count.parse::<u32>().ok()?;
-                self.env.extend(numbers.map(|number| (format!("{prefix}{number}"), value.to_owned())));
+            ["service-links", count, prefix, value] => {
+                for name in (0..count.parse::<u32>().ok()?).map(|number| format!("{prefix}{number}")) {
+                    self.env.push((name.clone(), value.to_owned()));
+                    self.service_links.push(name);
+                }
             }
             ["memory", mebibytes, "MiB"] => {
                 self.memory_limit_bytes = Some(mebibytes.parse::<u64>().ok()? << 20)

@@ -101,6 +101,7 @@ impl<'a> Runner<'a> {
             config.args.push(expand(&errand.text).replace("$POD_IP", &self.address).replace("$PORT", &port));
         }
         config.env = case.env.iter().map(|(name, value)| (name.clone(), decode(value))).collect();
+        config.service_links = case.service_links.clone();
         config.working_dir = case.working_dir.clone();
         config.read_only_root = case.read_only_root;
         config.resources.memory_limit_bytes = case.memory_limit_bytes;
@@ -109,7 +110,8 @@ impl<'a> Runner<'a> {
         config.linux.groups = case.groups.clone();
         let host_mounts = case.mounts.iter().filter(|mount| mount.is_host_path);
         let host_mounts: Vec<String> = host_mounts.map(|mount| mount.container_path.clone()).collect();
-        config.persistent_mounts = host_mounts;
+        config.persistent_mounts.clone_from(&host_mounts);
+        config.host_mounts = host_mounts;
         for mount in &case.mounts {
             config.mounts.push(Mount {
                 container_path: mount.container_path.clone(),
