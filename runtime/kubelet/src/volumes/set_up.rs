@@ -75,6 +75,8 @@ pub struct Volumes {
     allocatable: Amounts,
     /// The UIDs of the pods that mount the directory of all pods' logs.
     log_collectors: Mutex<BTreeSet<String>>,
+    /// The volumes that have got their pod's `fsGroup`, by the pod's UID. Their modes are its containers' from then on.
+    grouped: Mutex<BTreeMap<String, BTreeSet<String>>>,
 }
 
 impl Volumes {
@@ -85,7 +87,15 @@ impl Volumes {
         (tokens, claims): (Tokens, Claims),
         allocatable: Amounts,
     ) -> Self {
-        Self { paths, objects, tokens, claims, allocatable, log_collectors: Mutex::default() }
+        Self {
+            paths,
+            objects,
+            tokens,
+            claims,
+            allocatable,
+            log_collectors: Mutex::default(),
+            grouped: Mutex::default(),
+        }
     }
 
     /// Whether a pod mounts the directory of all pods' logs. Some collectors never list that, but find pods in the API.
@@ -126,11 +136,20 @@ impl Volumes {
             return Outcome { errors, ..Outcome::default() };
         }
         let (paths, uid) = (self.paths.clone(), spec::uid(pod).to_owned());
-        let written = tokio::task::spawn_blocking(move || set_up_on_disk(&paths, &uid, work, group)).await;
+        let grouped = self.grouped.lock().get(&uid).cloned().unwrap_or_default();
+        let written =
+            tokio::task::spawn_blocking(move || set_up_on_disk(&paths, &uid, work, group, &grouped)).await;
         let mut outcome = written.unwrap_or_else(|error| {
             errors.push(VolumeError { volume: String::new(), source: SetUpError::Interrupted(error) });
             Outcome::default()
         });
+        if group.is_some() {
+            self.grouped
+                .lock()
+                .entry(spec::uid(pod).to_owned())
+                .or_default()
+                .extend(outcome.mounted.keys().cloned());
+        }
         outcome.errors.append(&mut errors);
         outcome.resync_at = resync_at;
         outcome
@@ -140,6 +159,7 @@ impl Volumes {
     pub async fn release(&self, uid: &str) -> std::io::Result<()> {
         self.tokens.forget(uid);
         self.log_collectors.lock().remove(uid);
+        self.grouped.lock().remove(uid);
         self.claims.forget(uid);
         let (paths, uid) = (self.paths.clone(), uid.to_owned());
         tokio::task::spawn_blocking(move || {
@@ -303,11 +323,17 @@ pub fn used_volumes(pod: &Pod) -> BTreeSet<&str> {
 }
 
 /// Carries out the work on the disk. Paths that users chose have been checked already.
-fn set_up_on_disk(paths: &Paths, uid: &str, work: Vec<(String, VolumeSetUp)>, group: Option<u32>) -> Outcome {
+fn set_up_on_disk(
+    paths: &Paths,
+    uid: &str,
+    work: Vec<(String, VolumeSetUp)>,
+    group: Option<u32>,
+    grouped: &BTreeSet<String>,
+) -> Outcome {
     let mut outcome = Outcome::default();
     for (volume, task) in work {
-        let given = group.filter(|_| task.is_own());
         let written = matches!(task, VolumeSetUp::Files { .. });
+        let given = group.filter(|_| task.is_own() && (written || !grouped.contains(&volume)));
         let done = match task {
             VolumeSetUp::EmptyDir { memory, size } => {
                 make_empty_dir(paths, uid, &volume, memory, size, &mut outcome.warnings)
