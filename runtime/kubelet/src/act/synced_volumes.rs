@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use k8s_openapi::api::core::v1::{Pod, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{HostPathVolumeSource, Pod, Volume, VolumeMount};
 
 use crate::pod::restart;
 use crate::pod::spec::{self, Role};
@@ -21,7 +21,7 @@ pub(super) fn of_container(pod: &Pod, name: &str, mounted: &MountedVolumes) -> V
         None => {
             volume.persistent_volume_claim.is_some()
                 || volume.ephemeral.is_some()
-                || volume.host_path.is_some()
+                || volume.host_path.as_ref().is_some_and(stores_data)
         }
     };
     let volumes = spec::spec(pod).and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
@@ -33,6 +33,11 @@ pub(super) fn of_container(pod: &Pod, name: &str, mounted: &MountedVolumes) -> V
         (is_writable && is_needed(volume)).then(|| mounted.path.clone())
     };
     container.volume_mounts.iter().flatten().filter_map(path).collect()
+}
+
+/// A socket or a device does not, and may be gone when the container ends.
+fn stores_data(source: &HostPathVolumeSource) -> bool {
+    !matches!(source.type_.as_deref(), Some("Socket" | "CharDevice" | "BlockDevice"))
 }
 
 #[cfg(test)]
@@ -47,6 +52,7 @@ mod tests {
             { "name": "claim", "persistentVolumeClaim": { "claimName": "c" } },
             { "name": "host", "hostPath": { "path": "/srv" } },
             { "name": "input", "hostPath": { "path": "/in" } },
+            { "name": "socket", "hostPath": { "path": "/run/s", "type": "Socket" } },
             { "name": "scratch", "emptyDir": {} },
             { "name": "memory", "emptyDir": { "medium": "Memory" } },
             { "name": "settings", "configMap": { "name": "c" } }

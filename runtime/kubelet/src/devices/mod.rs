@@ -148,6 +148,7 @@ fn add_allocation(config: &mut ContainerConfig, resource: &str, allocation: prot
     config.env.splice(..0, allocation.envs);
     for proto::Mount { container_path, host_path, read_only } in allocation.mounts {
         if config.mounts.iter().all(|known| known.container_path != container_path) {
+            config.host_mounts.push(container_path.clone());
             config.mounts.push(Mount { container_path, host_path: host_path.into(), read_only });
         }
     }

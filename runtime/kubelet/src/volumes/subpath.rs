@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
@@ -149,14 +150,16 @@ fn names(path: &Path) -> Option<BTreeSet<std::ffi::OsString>> {
     Some(fs::read_dir(path).ok()?.flatten().map(|entry| entry.file_name()).collect())
 }
 
-/// Copies a file or a directory with its modes, following links.
+/// Copies a file or a directory with its files' modes and owners, following links.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     if let Some(parent) = to.parent() {
         fs::create_dir_all(parent)?;
     }
     if !from.is_dir() {
         remove_file(to)?;
-        return fs::copy(from, to).map(drop);
+        fs::copy(from, to)?;
+        let original = fs::metadata(from)?;
+        return std::os::unix::fs::chown(to, Some(original.uid()), Some(original.gid()));
     }
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -191,6 +194,17 @@ mod tests {
         fs::write(dir.path().join("file"), "").unwrap();
         assert!(resolve(&writable(dir.path()), "file", Path::new("/unused")).unwrap().is_file());
         assert!(resolve(&writable(dir.path()), "file/below", Path::new("/unused")).is_err());
+    }
+
+    #[ignore = "needs root"]
+    #[test]
+    fn a_copy_has_the_owner_and_the_group_of_its_original() {
+        let dir = tempfile::tempdir().unwrap();
+        let (original, copy) = (dir.path().join("original"), dir.path().join("copy"));
+        fs::write(&original, "").unwrap();
+        std::os::unix::fs::chown(&original, Some(1000), Some(2000)).unwrap();
+        copy_tree(&original, &copy).unwrap();
+        assert_eq!(fs::metadata(copy).map(|copy| (copy.uid(), copy.gid())).unwrap(), (1000, 2000));
     }
 
     #[test]
