@@ -21,7 +21,7 @@ struct Sources<'a> {
 
 impl<'a> Sources<'a> {
     fn of(launch: &'a Launch) -> io::Result<Self> {
-        Ok(Self { directory: launch.directory(launch.config_directory())?, launch })
+        Ok(Self { directory: inside::directory(&launch.tree, launch.config_directory())?, launch })
     }
 
     fn get(&self, key: &str) -> io::Result<Option<String>> {

@@ -178,24 +178,27 @@ impl Launch {
         self.threads.run(move || work(&launch)).await
     }
 
+    /// The files that its guests may see. The node uses no others for them: they could plant a link to one.
+    fn visible_tree(&self) -> &Arc<Tree> {
+        self.view.as_ref().map_or(&self.tree, |view| &view.tree)
+    }
+
     /// See [`inside::directory`].
     pub(crate) fn directory(&self, path: &Path) -> io::Result<Option<Handle>> {
-        inside::directory(&self.tree, path)
+        inside::directory(self.visible_tree(), path)
     }
 
     /// See [`inside::writable_directory`].
     pub(crate) fn writable_directory(&self, path: &Path) -> io::Result<Handle> {
-        inside::writable_directory(&self.tree, path)
+        inside::writable_directory(self.visible_tree(), path)
     }
 
     /// See [`Tree::open_preopens`].
     pub(crate) async fn open_preopens(self: &Arc<Self>) -> io::Result<Vec<(String, Handle)>> {
-        let open =
-            |launch: &Self| launch.view.as_ref().map_or(&launch.tree, |view| &view.tree).open_preopens();
         // Waiting for a thread would take a good part of a request's time.
         if self.tree.volumes().all(|(_, volume)| volume.is_local()) {
-            return open(self);
+            return self.visible_tree().open_preopens();
         }
-        Box::pin(self.blocking(open)).await
+        Box::pin(self.blocking(|launch| launch.visible_tree().open_preopens())).await
     }
 }

@@ -68,7 +68,7 @@ fn tls_settings(launch: &Launch) -> io::Result<Settings> {
     let missing =
         |path: &Path| io::Error::new(ErrorKind::NotFound, format!("{} does not exist", path.display()));
     if let Some(path) = variables.get(TLS_DIRECTORY).map(Path::new) {
-        let directory = launch.directory(path)?.ok_or_else(|| missing(path))?;
+        let directory = inside::directory(&launch.tree, path)?.ok_or_else(|| missing(path))?;
         let read = |name| inside::read(&directory, name, MAX_FILE_BYTES);
         settings.authorities = read("ca.crt")?;
         if let Some(chain) = read("tls.crt")? {

@@ -250,8 +250,18 @@ async fn a_component_gets_only_its_own_variables() {
     config.env = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let host_path = app.directory.path().join("config");
     config.mounts.push(Mount { container_path: "/etc/config".into(), host_path, read_only: true });
+    // A store reads the first line of a file with such a name as its key.
+    app.write("config/other", "hidden 5\n");
+    let host_path = app.directory.path().join("store");
+    fs::create_dir(&host_path).unwrap();
+    std::os::unix::fs::symlink("/etc/config/other", host_path.join("%%link")).unwrap();
+    config.mounts.push(Mount {
+        container_path: "/var/lib/keyvalue/default".into(),
+        host_path,
+        read_only: false,
+    });
     app.start(config).await;
-    app.check(&[("/own", 200, "hidden 1, hidden 4"), ("/cgi", 200, "SHARED=shown")]).await;
+    app.check(&[("/own", 200, r#"hidden 1, hidden 4 true ["own"]"#), ("/cgi", 200, "SHARED=shown")]).await;
     app.check(&["/filed", "/named", "/token", "/usual"].map(|path| (path, 200, "Undefined"))).await;
     let seen = get(&format!("{}:8080", app.address), &request("/cgi")).await;
     assert!(!seen.contains("hidden"), "{seen}");
