@@ -52,7 +52,7 @@ mod tests {
         for (layout, maps, descriptors, memory, expected, limit) in [
             (large, 1 << 20, 300_000, 24 << 30, 20_834, "address space"),
             (large, 65_530, 300_000, 24 << 30, 5_182, "vm.max_map_count"),
-            (pi, 65_530, 60_000, 4 << 30, 1_102, "address space"),
+            (pi, 65_530, 60_000, 4 << 30, 1_070, "address space"),
             (large, 1 << 20, 820, 24 << 30, 117, "open files"),
             (large, 1 << 20, 820, 25 << 20, 100, "memory"),
             (large, 100, 820, 25 << 20, 0, "vm.max_map_count"),

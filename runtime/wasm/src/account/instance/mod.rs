@@ -16,7 +16,7 @@ use wasmtime::{CallHook, ResourceLimiterAsync, Store, StoreContextMut, Trap};
 
 pub(crate) use self::descriptors::reserve_descriptor;
 use self::descriptors::{Descriptors, census};
-use self::stack::{PROBE_STEP, Stack};
+use self::stack::{PROBE_STEP, Stacks};
 use super::node::ReclaimOutcome;
 use super::{Account, OutOfMemory, Overloaded, Priority, Shortage, Usage};
 
@@ -73,7 +73,7 @@ pub(crate) struct InstanceAccount {
     heap: u64,
     /// What it has taken since its pod is beyond its limit, or the node beyond its budget.
     overdrawn: u64,
-    stack: Stack,
+    stacks: Stacks,
     descriptors: Descriptors,
 }
 
@@ -149,7 +149,7 @@ impl InstanceAccount {
             pending: 0,
             heap: 0,
             overdrawn: 0,
-            stack: Stack::new(account.node.layout.stack as usize),
+            stacks: Stacks::new(account.node.layout.stack as usize),
         };
         instance.adjust(BASE_BYTES, 0);
         if account.files.is_some() {
@@ -348,9 +348,9 @@ impl InstanceAccount {
     /// that endless recursion fails one request and not its container.
     #[inline]
     fn check_stack(&mut self, here: usize) -> wasmtime::Result<()> {
-        match self.stack.growth(here) {
+        match self.stacks.growth(here) {
             0 => Ok(()),
-            growth if self.stack.depth() <= PROBE_STEP => self.check(growth, 0),
+            growth if self.stacks.counted() <= PROBE_STEP => self.check(growth, 0),
             growth => self.try_grow(growth, 0).map_err(|_| Trap::StackOverflow.into()),
         }
     }
@@ -475,7 +475,7 @@ pub(crate) fn enforce<T: Accounted>(
         match hook {
             CallHook::ReturningFromHost => return after_host_call(&mut store),
             CallHook::CallingHost => return store.data_mut().accounted().0.check_stack(here),
-            CallHook::CallingWasm => store.data_mut().accounted().0.stack.enter(here),
+            CallHook::CallingWasm => store.data_mut().accounted().0.stacks.enter(here),
             CallHook::ReturningFromWasm => {}
         }
         Ok(())
