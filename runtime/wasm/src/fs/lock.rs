@@ -36,6 +36,14 @@ pub(crate) struct Bytes {
     pub length: i64,
 }
 
+impl Bytes {
+    /// Whether it is a part of the bytes that SQLite locks.
+    pub(crate) fn is_of_sqlite(self) -> bool {
+        let offset = self.start.saturating_sub(SQLITE_BYTES.start);
+        offset >= 0 && self.length > 0 && offset.saturating_add(self.length) <= SQLITE_BYTES.length
+    }
+}
+
 /// The lock that a range is to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lock {
