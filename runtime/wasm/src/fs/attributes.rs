@@ -161,6 +161,10 @@ impl Handle {
             return Err(Errno::PERM.into());
         }
         let _passage = volume.gate.pass();
+        // A user that only counts as the owner would lose a file that it makes private.
+        if volume.user.is_node_root() && !volume.user.is_root() && metadata.owner != volume.user.id {
+            std::os::unix::fs::fchown(&file, Some(volume.user.id), None)?;
+        }
         file.set_permissions(Permissions::from_mode(mode & 0o7777))
     }
 

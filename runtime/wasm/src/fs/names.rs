@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use super::handle::Handle;
 use super::metadata::{FileId, Metadata};
 use super::quota::{BLOCK, Quota};
-use super::user::{READ, SEARCH, SET_GROUP, STICKY, WRITE};
+use super::user::{Provider, READ, SEARCH, SET_GROUP, STICKY, WRITE};
 use super::volume::Volume;
 use super::walk::{Directory, Entry, LastLink, Lookup, Target};
 
@@ -44,7 +44,7 @@ impl Handle {
         let found = old.existing()?;
         let new = to.new_file_entry(new_path)?;
         let volume = &old.parent.volume;
-        check_movable(volume, &new.parent.volume)?;
+        check_movable(found, volume, &new.parent.volume)?;
         // As with Linux' `protected_hardlinks`, nobody keeps a file that they cannot use.
         if !volume.owns(found) && volume.check_access(found, READ | WRITE).is_err() {
             return Err(Errno::PERM.into());
@@ -115,9 +115,9 @@ impl Handle {
         if [&old, &new].iter().any(|entry| entry.name == "." || tree.leads_to_mount(&entry.path)) {
             return Err(Errno::BUSY.into());
         }
-        check_movable(&old.parent.volume, &new.parent.volume)?;
-        old.check_removable()?;
         let moved = old.existing()?;
+        check_movable(moved, &old.parent.volume, &new.parent.volume)?;
+        old.check_removable()?;
         if (old.needs_directory || new.needs_directory) && !moved.is_directory() {
             return Err(Errno::NOTDIR.into());
         }
@@ -252,14 +252,19 @@ fn open_directory(parent: &File, name: &Path) -> io::Result<File> {
 }
 
 /// Succeeds if a file of one volume may get a name in another. Otherwise programs copy it, as between file systems.
-fn check_movable(from: &Arc<Volume>, to: &Arc<Volume>) -> io::Result<()> {
+fn check_movable(file: &Metadata, from: &Arc<Volume>, to: &Arc<Volume>) -> io::Result<()> {
     if Arc::ptr_eq(from, to) {
         return Ok(());
     }
     let has_same_quota = from.quota.as_ref().map(Arc::as_ptr) == to.quota.as_ref().map(Arc::as_ptr);
     // A file must not get to a place where the container has more rights to it.
     let gains_rights = from.read_only || (to.provider > from.provider && !from.user.is_root());
-    if has_same_quota && !gains_rights { Ok(()) } else { Err(Errno::XDEV.into()) }
+    // Nor must the machine get a file that seems to be root's, and that another user has written.
+    let may_be_foreign = from.user.is_node_root()
+        && !from.user.is_root()
+        && (file.is_directory() || file.owner != from.user.id);
+    let is_forged = may_be_foreign && to.provider == Provider::Machine && from.provider != Provider::Machine;
+    if has_same_quota && !gains_rights && !is_forged { Ok(()) } else { Err(Errno::XDEV.into()) }
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Opens and creates a container's files, within the size of their volume. Blocking, unless a function is asynchronous.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use rustix::io::Errno;
 use super::handle::{Base, FileKind, Handle, Place, RETRY, is_transient};
 use super::metadata::Metadata;
 use super::tree::Device;
-use super::user::{READ, WRITE};
+use super::user::{READ, SET_GROUP, SET_USER, WRITE};
 use super::walk::{Entry, LastLink, Lookup, Target};
 
 /// How often a path is resolved again if its entry has changed before it could be opened.
@@ -160,6 +161,11 @@ impl Handle {
             return Err(Errno::NOENT.into());
         }
         volume.check_access(&opened, flags.permissions())?;
+        // Linux takes these bits from a program that a user changes, but it sees only the node's user.
+        let privileges = opened.mode & (SET_USER | SET_GROUP);
+        if flags.writes() && privileges != 0 && volume.user.is_node_root() && !volume.user.is_root() {
+            file.set_permissions(Permissions::from_mode(opened.mode & !privileges))?;
+        }
         let handle = self.adopt(entry, file, &opened)?;
         if flags.truncate && handle.kind == FileKind::Regular {
             handle.resize(0)?;

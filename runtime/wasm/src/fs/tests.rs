@@ -2,11 +2,11 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sampan_cri::Mount;
+use sampan_cri::{LinuxContainer, Mount};
 
 use super::lock::{self, Bytes, DotLocks, Lock};
 use super::walk::Lookup;
@@ -29,13 +29,14 @@ struct Node {
     directory: tempfile::TempDir,
     working_dir: &'static str,
     image: Option<PathBuf>,
+    user: Option<i64>,
 }
 
 impl Node {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("host")).unwrap();
-        Self { directory, working_dir: "/work", image: None }
+        Self { directory, working_dir: "/work", image: None, user: None }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -51,7 +52,7 @@ impl Node {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
-    /// Creates the tree of a container with mounts `GUEST=HOST`, which may end with `:ro`.
+    /// Creates the tree of a container with mounts `GUEST=HOST`, which may end with `:ro`. That at `/host` is a `hostPath`.
     fn materialise(&self, mounts: &[&str], read_only_root: bool) -> io::Result<Arc<Tree>> {
         let mount = |text: &&str| {
             let (guest, host) = text.trim_end_matches(":ro").split_once('=').unwrap();
@@ -59,15 +60,17 @@ impl Node {
             let kind = if host_path.is_dir() { Kind::Directory } else { Kind::File };
             (Mount { container_path: guest.to_owned(), host_path, read_only: text.ends_with(":ro") }, kind)
         };
-        let plan = plan(&mounts.iter().map(mount).collect::<Vec<_>>(), &[], read_only_root).unwrap();
+        let plan =
+            plan(&mounts.iter().map(mount).collect::<Vec<_>>(), &["/host".into()], read_only_root).unwrap();
         let contents = Contents {
             image: self.image.clone(),
             working_dir: self.working_dir.to_owned(),
             name_files: NameFiles::for_test(),
             is_furnished: false,
         };
-        materialise(&plan, &contents, Arc::<Volumes>::default().mounter_for_test(&self.path("own")))
-            .map(Arc::new)
+        let user = Arc::new(User::of(&LinuxContainer { user: self.user, ..LinuxContainer::default() }));
+        let mounter = Mounter { user, ..Arc::<Volumes>::default().mounter_for_test(&self.path("own")) };
+        materialise(&plan, &contents, mounter).map(Arc::new)
     }
 
     fn root(&self, mounts: &[&str]) -> Handle {
@@ -206,6 +209,34 @@ fn the_directory_of_a_dot_lock_comes_with_the_locks_of_sqlite_on_linux() {
     assert!(!lock::is_free(&other, Lock::Shared, READERS).unwrap());
     locks.remove_directory(&root, name).unwrap();
     assert!(lock::is_free(&other, Lock::Shared, READERS).unwrap());
+}
+
+#[ignore = "needs root"]
+#[test]
+fn a_user_keeps_what_it_makes_private_and_gets_nothing_of_root() {
+    let node = Node { user: Some(1000), ..Node::new() };
+    for (name, mode) in [("claim/old", 0o644), ("host/program", 0o4777), ("host/public", 0o644)] {
+        node.write(name, "root's");
+        fs::set_permissions(node.path(name), fs::Permissions::from_mode(mode)).unwrap();
+    }
+    fs::set_permissions(node.path("host"), fs::Permissions::from_mode(0o777)).unwrap();
+    let root = node.root(&["/data=claim", "/host=host"]);
+    let state =
+        |name: &str| fs::metadata(node.path(name)).map(|file| (file.uid(), file.mode() & 0o7777)).unwrap();
+
+    root.set_mode("data/old".as_ref(), 0o600).unwrap();
+    assert_eq!((text(&root, "data/old"), state("claim/old")), ("root's".into(), (1000, 0o600)));
+    assert_eq!(root.set_mode("host/public".as_ref(), 0o666).unwrap_err().kind(), ErrorKind::PermissionDenied);
+    assert!(root.set_owner("data/old".as_ref(), Some(0), None).is_err());
+
+    root.open("host/program".as_ref(), WRITE).unwrap();
+    assert_eq!(state("host/program"), (0, 0o777));
+    root.open("etc/hosts".as_ref(), WRITE).unwrap();
+    let forged = root.rename("etc/hosts".as_ref(), &root, "host/forged".as_ref());
+    assert_eq!(forged.unwrap_err().kind(), ErrorKind::CrossesDevices);
+    root.open("tmp/own".as_ref(), WRITE).unwrap();
+    root.rename("tmp/own".as_ref(), &root, "host/own".as_ref()).unwrap();
+    assert_eq!(state("host/own").0, 1000);
 }
 
 /// A guest that makes random calls, through the directories that it has opened.
