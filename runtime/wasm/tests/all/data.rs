@@ -84,12 +84,12 @@ async fn a_commit_waits_for_a_reader_with_the_locks_of_sqlite_on_linux() {
     guest.check(&[("sql default CREATE TABLE t (n)", "[]"), not_text]).await;
     let path = guest.node.path("volume/default.db");
     let (reader, before) = (fs::File::open(&path).unwrap(), fs::read(&path).unwrap());
-    // This locks the bytes of SQLite's readers, as SQLite does: for the process, until it closes any descriptor of the file.
+    // These are the bytes of SQLite's readers. A lock of the process would end when the node closes the file.
     let readers =
         libc::flock { l_type: libc::F_RDLCK as _, l_whence: 0, l_start: 0x4000_0002, l_len: 510, l_pid: 0 };
     #[allow(unsafe_code, reason = "rustix locks only whole files")]
     // SAFETY: the descriptor is open, and the command takes this structure.
-    let result = unsafe { libc::fcntl(reader.as_raw_fd(), libc::F_SETLK, &raw const readers) };
+    let result = unsafe { libc::fcntl(reader.as_raw_fd(), libc::F_OFD_SETLK, &raw const readers) };
     assert_eq!(result, 0);
 
     let (begun, id) = (Instant::now(), guest.start(&["sql default INSERT INTO t VALUES (1)"]).await);

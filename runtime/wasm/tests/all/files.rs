@@ -80,11 +80,11 @@ async fn volumes_are_read_and_written_as_mounted() {
 }
 
 #[tokio::test]
-async fn a_guest_cannot_climb_out_of_its_directories() {
+async fn a_guest_cannot_climb_out_of_its_container() {
     let files = Files::new();
     let mounts = vec![files.mount("/rw", "volume", false)];
     let code = files.code(files.config(&opens(4, "../volume/key", false), mounts)).await;
-    assert!(REFUSED.contains(&code), "{code}");
+    assert_eq!(code, NO_ENTRY);
 }
 
 #[tokio::test]

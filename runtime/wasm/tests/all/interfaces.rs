@@ -79,7 +79,7 @@ async fn guests_read_configuration_from_their_own_files_and_then_their_environme
     guest.check(&table).await;
     guest.write("outside", "of the node");
     symlink("../outside", guest.node.path("config/link")).unwrap();
-    guest.check(&[("config ../outside", "None"), ("config link", "error")]).await;
+    guest.check(&[("config ../outside", "None"), ("config link", "None")]).await;
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn guests_stores_last_as_long_as_their_volume_and_are_shared_atomically() 
 
     guest.write("outside", "of the node");
     symlink(guest.node.path("outside"), guest.node.path("volume/default/link")).unwrap();
-    guest.check(&[("get link", "error"), ("set link new", "()")]).await;
+    guest.check(&[("get link", "None"), ("set link new", "()")]).await;
     assert_eq!(fs::read(guest.node.path("outside")).unwrap(), b"of the node");
     guest.config.mounts[0].read_only = true;
     let refused = "error: /var/lib/keyvalue/default cannot be written: read-only";

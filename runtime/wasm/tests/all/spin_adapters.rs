@@ -36,9 +36,8 @@ async fn handlers_for_release_candidates_with_final_types_run() {
 
 #[tokio::test]
 async fn a_handler_for_the_first_release_candidate_reads_only_its_own_files() {
-    // The guest adds the numbers of the error codes `no-entry` and `not-permitted` to 400.
+    // The guest adds the number of the error code `no-entry` to 400.
     const NO_ENTRY: u16 = 420;
-    const NOT_PERMITTED: u16 = 431;
     let app = Application::new("127.42.83.12");
     app.write("files.wasm", candidate(""));
     app.write("site/page", "Ahoy");
@@ -48,7 +47,8 @@ async fn a_handler_for_the_first_release_candidate_reads_only_its_own_files() {
         ("/page", 200, "Ahoy"),
         ("/page", 200, "old: /inner\r\n"),
         ("/spin.toml", NO_ENTRY, ""),
-        ("/../page", NOT_PERMITTED, ""),
+        ("/../page", 200, "Ahoy"),
+        ("/../spin.toml", NO_ENTRY, ""),
     ])
     .await;
 }

@@ -65,6 +65,7 @@ async fn linux_pods_have_the_recorded_outcomes() {
     let config = Config {
         directory: directory.path().join("linux"),
         keeps_running: true,
+        journal: Arc::new(sampan_store::journal::Journal::new(directory.path().join("journal"))),
         host_addresses: tokio::sync::watch::channel(vec![]).1,
         host_port_policy: Arc::new(NoClients),
         rotation: Rotation { max_bytes: 10 << 20, max_files: 5 },

@@ -61,6 +61,10 @@ impl Call<'_> {
         if file.is(FileKind::Directory) {
             return Err(Errno::Badf.into());
         }
+        // As on Linux, a device such as `/dev/null` stays at its beginning.
+        if file.handle().is_none() {
+            return Ok(0);
+        }
         let base = match whence {
             Whence::Set => 0,
             Whence::Cur => self.slot(fd)?.offset,
