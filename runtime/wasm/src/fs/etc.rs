@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use sampan_cri::{DnsConfig, SandboxConfig, hosts_file};
 use sampan_util::bounded;
 
-use super::materialise::{Builder, own_directory, write_new_file};
+use super::builder::{Builder, own_directory, write_new_file};
 use super::plan::Entry;
 
 /// The names and contents of the files.

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::Tree;
-use super::materialise::{own_directory, write_new_file};
+use super::builder::{own_directory, write_new_file};
 
 const DIRECTORIES: [&str; 6] = ["/home", "/mnt", "/root", "/run", "/var/log", "/var/tmp"];
 const FILES_OF_ETC: [(&str, &str); 2] = [

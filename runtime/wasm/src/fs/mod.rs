@@ -8,6 +8,7 @@
 //! and blocks only the container's own [threads](crate::account::FileThreads). What is [`cached`] needs none.
 
 mod attributes;
+mod builder;
 mod cached;
 mod etc;
 mod furnish;
@@ -21,6 +22,7 @@ mod metadata;
 mod names;
 mod open;
 mod plan;
+mod preopens;
 mod quota;
 mod scratch;
 #[cfg(test)]

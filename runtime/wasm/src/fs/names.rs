@@ -11,9 +11,10 @@ use rustix::io::Errno;
 use super::handle::Handle;
 use super::metadata::{FileId, Metadata};
 use super::quota::{BLOCK, Quota};
+use super::tree::Directory;
 use super::user::{Provider, READ, SEARCH, SET_GROUP, STICKY, WRITE};
 use super::volume::Volume;
-use super::walk::{Directory, Entry, LastLink, Lookup, Target};
+use super::walk::{Entry, LastLink, Lookup, Target};
 
 impl Handle {
     pub(crate) fn create_directory(&self, path: &Path) -> io::Result<()> {

@@ -3,6 +3,7 @@
 //! A mount's path on the node is resolved when its container is created, and opened without following links from then on.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -10,14 +11,9 @@ use std::sync::Arc;
 
 use rustix::fs::FileType;
 
-use super::handle::{Base, Handle, Place};
 use super::metadata::Metadata;
 use super::volume::Volume;
-use super::walk::Directory;
 use crate::system::open_without_links;
-
-/// The name of the preopened directory that stands for the working directory.
-const WORKING_DIRECTORY: &str = ".";
 
 /// See the module's description.
 #[derive(Clone)]
@@ -47,6 +43,15 @@ pub(super) enum Source {
     /// A single file, by its directory and its name. A guest must never get a handle of that directory.
     File(Arc<Volume>, OsString),
     Device(Device),
+}
+
+/// An open directory of a tree.
+#[derive(Clone)]
+pub(super) struct Directory {
+    pub file: Arc<File>,
+    pub volume: Arc<Volume>,
+    /// Its path in the container, without links.
+    pub path: PathBuf,
 }
 
 /// A device of `/dev`. None is the machine's.
@@ -98,56 +103,6 @@ impl Tree {
         let mut tree = self.clone();
         tree.mounts.retain(|mount| !mount.path.starts_with(path));
         tree
-    }
-
-    /// How many descriptors the result of [`Self::open_preopens`] has at most.
-    pub(crate) fn preopen_count(&self) -> usize {
-        let mounted = self.mounts.iter().filter(|mount| mount.preopen.is_some()).count();
-        1 + mounted + usize::from(self.has_working_directory())
-    }
-
-    /// Opens the directories that a guest gets at its start, with their names. Blocking, unless all volumes are local.
-    ///
-    /// Any of them leads to the whole tree. Guests get each volume all the same, because some look for one by its name.
-    ///
-    /// # Errors
-    /// When one cannot be opened; the error names it.
-    pub(crate) fn open_preopens(self: &Arc<Self>) -> io::Result<Vec<(String, Handle)>> {
-        let root = self.open_root()?;
-        let working_directory = self.has_working_directory().then(|| {
-            let directory =
-                Directory { file: root.file.clone(), volume: self.root.clone(), path: "/".into() };
-            (WORKING_DIRECTORY.to_owned(), self.handle(directory, Base::WorkingDirectory))
-        });
-        let mut preopens = vec![("/".to_owned(), root)];
-        for mount in &self.mounts {
-            if let (Some(name), Source::Directory(volume)) = (&mount.preopen, &mount.source) {
-                let directory =
-                    open_volume(&mount.path, volume).map_err(|error| with_path(&mount.path, &error))?;
-                preopens.push((name.clone(), self.handle(directory, Base::Itself)));
-            }
-        }
-        // wasi-libc takes `.` and `/` for the same name, and uses the last of them. Languages that know their working
-        // directory look for `/`.
-        preopens.extend(working_directory);
-        Ok(preopens)
-    }
-
-    /// Opens the root directory. Blocking.
-    ///
-    /// # Errors
-    /// When it has been removed.
-    pub(crate) fn open_root(self: &Arc<Self>) -> io::Result<Handle> {
-        Ok(self.handle(open_volume(Path::new("/"), &self.root)?, Base::Itself))
-    }
-
-    fn has_working_directory(&self) -> bool {
-        self.working_directory != Path::new("/")
-    }
-
-    fn handle(self: &Arc<Self>, directory: Directory, base: Base) -> Handle {
-        let place = Place { tree: self.clone(), path: directory.path, base };
-        Handle::of_mount(directory.volume, directory.file, place)
     }
 
     /// What is mounted at a path other than `/`.

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 
 use super::handle::{Base, Handle};
 use super::metadata::Metadata;
-use super::tree::{Device, Source, Tree, contains, open_volume};
+use super::tree::{Device, Directory, Source, Tree, contains, open_volume};
 use super::user::SEARCH;
 use super::volume::Volume;
 use crate::system;
@@ -54,15 +54,6 @@ pub(super) enum Lookup {
     Blocking,
     /// The node's own, before the container starts. It creates missing directories, and needs no permissions.
     Creating,
-}
-
-/// An open directory of a tree.
-#[derive(Clone)]
-pub(super) struct Directory {
-    pub file: Arc<File>,
-    pub volume: Arc<Volume>,
-    /// Its path in the container, without links.
-    pub path: PathBuf,
 }
 
 /// Where a path leads.
