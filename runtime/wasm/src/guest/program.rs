@@ -55,7 +55,7 @@ pub(crate) struct Imports {
     pub readiness: bool,
     /// Whether it can notice the stop request.
     pub shutdown: bool,
-    /// Whether it is the toolbox, which alone imports that interface.
+    /// Whether it is the toolbox.
     pub toolbox: bool,
     /// The kind of adapter that it may have.
     pub adapter: crate::container::variables::Adapter,

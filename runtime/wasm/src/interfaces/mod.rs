@@ -35,7 +35,8 @@ type Instance<'a> = LinkerInstance<'a, Guest>;
 type Define = fn(&mut Instance<'_>) -> wasmtime::Result<()>;
 
 const SHUTDOWN: &str = "sampan:lifecycle/shutdown@0.1.0";
-const TOOLBOX: &str = "sampan:toolbox/container";
+/// Only the toolbox imports this one. Other built-in images import `sampan:toolbox/container` too.
+const TOOLBOX: &str = "sampan:toolbox-files/attributes";
 const READINESS: &str = "sampan:lifecycle/readiness@0.1.0";
 
 /// The function that defines a generated interface.
@@ -70,8 +71,8 @@ const INTERFACES: &[(&str, Define)] = &[
     ("sampan:lifecycle/updates@0.1.0", define!(lifecycle::bindings::sampan::lifecycle::updates)),
     ("sampan:tls/client@0.1.0", define!(tls::bindings::sampan::tls::client)),
     ("sampan:tls/server@0.1.0", define!(tls::bindings::sampan::tls::server)),
-    ("sampan:toolbox-files/attributes", define!(attributes::bindings::sampan::toolbox_files::attributes)),
-    (TOOLBOX, define!(toolbox::bindings::sampan::toolbox::container)),
+    (TOOLBOX, define!(attributes::bindings::sampan::toolbox_files::attributes)),
+    ("sampan:toolbox/container", define!(toolbox::bindings::sampan::toolbox::container)),
     ("spin-config", config::define_spin_v1),
     ("spin:key-value/key-value@3.0.0", define!(store::compat::spin::key_value::key_value)),
     ("spin:sqlite/sqlite@3.0.0", SQLITE),

@@ -55,6 +55,17 @@ async fn a_call_stack_follows_the_memory_limit_also_between_host_calls() {
 }
 
 #[tokio::test]
+async fn a_program_that_asks_about_its_container_is_not_taken_for_the_toolbox() {
+    let node = Node::new();
+    let import = r#"(import "sampan:toolbox/container" (instance))"#;
+    let text = text::component(import, r#"(func (export "run") (result i32) (i32.const 0))"#, "");
+    let mut config = container(&node.image(Flavor::CommandP2, &text));
+    // The toolbox would look for a program of this name.
+    config.command = vec!["broker".into()];
+    assert_eq!(node.pod("127.42.1.91").await.run(config).await.1.code, 0);
+}
+
+#[tokio::test]
 async fn traps_are_errors_with_their_text_in_the_log() {
     let node = Node::new();
     let pod = node.pod("127.42.1.1").await;
