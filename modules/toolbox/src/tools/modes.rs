@@ -101,7 +101,11 @@ pub async fn chmod(process: &mut Process) -> Outcome {
 
 /// `chown` and `chgrp`.
 pub async fn chown(process: &mut Process) -> Outcome {
-    let known = Known { letters: "Rcfv", long: &[("recursive", 'R')], first_operand_ends: false };
+    let known = Known {
+        letters: "RPcfhv",
+        long: &[("recursive", 'R'), ("no-dereference", 'h')],
+        first_operand_ends: false,
+    };
     let given = known.read(&process.arguments)?;
     let Some((wanted, names)) = given.operands.split_first().filter(|(_, names)| !names.is_empty()) else {
         return Err(Failure::new("missing operand"));
@@ -121,7 +125,12 @@ pub async fn chown(process: &mut Process) -> Outcome {
         }
         set => set,
     };
-    change_each(process, names, given.has('R'), set).await;
+    // Links keep the node's user, so `-h` leaves them alone.
+    let is_link =
+        |name: &&String| sys::stat(&process.path(name), false).is_ok_and(|found| found.kind == Kind::Link);
+    let names: Vec<String> =
+        names.iter().filter(|name| !(given.has('h') && is_link(name))).cloned().collect();
+    change_each(process, &names, given.has('R'), set).await;
     if !has_owners {
         // The usual purpose is met: another container's user can write there.
         let note = format!(
