@@ -13,9 +13,11 @@ pub fn bytes(word: &str) -> Vec<u8> {
     let mut parts = word.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        let (digits, rest) = part.split_at(2);
-        bytes.push(u8::from_str_radix(digits, 16).expect("two hexadecimal digits after %"));
-        bytes.extend(rest.as_bytes());
+        match part.split_at_checked(2).map(|(digits, rest)| (u8::from_str_radix(digits, 16), rest)) {
+            Some((Ok(byte), rest)) => bytes.extend([byte].iter().chain(rest.as_bytes())),
+            // Without two hexadecimal digits, the sign stands for itself.
+            _ => bytes.extend(format!("%{part}").bytes()),
+        }
     }
     bytes
 }
