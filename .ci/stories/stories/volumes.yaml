@@ -80,8 +80,6 @@ modes-of-files:
       volumes: {v: {secret: {secretName: x, defaultMode: 0400, items: [{key: a, path: a}, {key: a, path: b, mode: 0750}]}}}
       containers: [{run: report 'stat -L -c %a /v/a /v/b', mounts: {/v: v}}]
   - see: sees
-    difference: Modes of files
-    wasm: {400|750: "644"}
 
 a-projected-volume-loses-a-source:
   - ConfigMap: {data: {a: map, both: map}}

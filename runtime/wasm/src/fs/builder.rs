@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rustix::fs::{Mode, OFlags};
 
 use super::gate::Gate;
-use super::plan::{Entry, Plan};
+use super::plan::{Entry, Kind, Plan};
 use super::tree::{Device, Directory, Mount, Source, Tree, with_path};
 use super::volume::Mounter;
 
@@ -64,7 +64,7 @@ impl<'a> Builder<'a> {
             .mount(&entry.host, entry, &self.gate)
             .map_err(|error| with_path(&entry.host, &error))?;
         // If a read-only volume lacks the way to it, it is still reached as a preopened directory.
-        let path = self.mount_point(entry).unwrap_or_else(|_| entry.guest.clone().into());
+        let path = self.mount_point(entry, Kind::Directory).unwrap_or_else(|_| entry.guest.clone().into());
         self.tree.mounts.push(Mount { path, source: Source::Directory(volume), preopen });
         Ok(())
     }
@@ -74,7 +74,7 @@ impl<'a> Builder<'a> {
         fs::metadata(&entry.host).map_err(named)?;
         let volume =
             self.mounter.mount(sampan_util::file::parent(&entry.host), entry, &self.gate).map_err(named)?;
-        let path = self.mount_point(entry).map_err(|error| {
+        let path = self.mount_point(entry, Kind::File).map_err(|error| {
             io::Error::new(error.kind(), format!("failed to create the mount point {}: {error}", entry.guest))
         })?;
         let name = entry.host.file_name().unwrap_or_default().into();
@@ -83,10 +83,20 @@ impl<'a> Builder<'a> {
     }
 
     /// Creates the directory in which an entry is mounted. Returns the entry's path without links.
-    fn mount_point(&self, entry: &Entry) -> io::Result<PathBuf> {
+    fn mount_point(&self, entry: &Entry, kind: Kind) -> io::Result<PathBuf> {
         let guest = Path::new(&entry.guest);
         let (parent, name) = guest.parent().zip(guest.file_name()).ok_or(io::ErrorKind::IsADirectory)?;
-        Ok(self.tree.create_directories(parent)?.path.join(name))
+        let parent = self.tree.create_directories(parent)?;
+        // As on Linux, other containers of the volume see an empty entry there. This one does not need it.
+        if !parent.volume.read_only && !parent.volume.is_private() {
+            drop(match kind {
+                Kind::File => write_new_file(&parent, name, ""),
+                Kind::Directory => {
+                    rustix::fs::mkdirat(&parent.file, name, Mode::from_raw_mode(0o755)).map_err(Into::into)
+                }
+            });
+        }
+        Ok(parent.path.join(name))
     }
 }
 
@@ -110,8 +120,8 @@ pub(super) fn own_directory(tree: &Tree, path: &Path) -> Option<Directory> {
 }
 
 /// Writes a file, unless the directory has an entry of this name.
-pub(super) fn write_new_file(directory: &Directory, name: &str, text: &str) -> io::Result<()> {
+pub(super) fn write_new_file(directory: &Directory, name: impl AsRef<Path>, text: &str) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let file = rustix::fs::openat(&directory.file, name, flags, Mode::from_raw_mode(0o644))?;
+    let file = rustix::fs::openat(&directory.file, name.as_ref(), flags, Mode::from_raw_mode(0o644))?;
     File::from(file).write_all(text.as_bytes())
 }

@@ -126,6 +126,7 @@ fn a_file_in_a_volume_hides_the_volumes_own_and_changes_neither() {
     let linked = data.link("conf".as_ref(), LastLink::NoFollow, &data, "linked".as_ref());
     assert_eq!(linked.unwrap_err().kind(), ErrorKind::CrossesDevices);
     assert_eq!((node.text("host/conf"), node.text("data/conf")), ("mounted".into(), "own".into()));
+    assert_eq!(node.text("data/new/conf"), "");
 }
 
 #[test]

@@ -313,6 +313,11 @@ impl<'a> Walk<'a> {
 
     /// Goes to the parent directory. That of the root directory is the root directory.
     fn leave(&mut self) -> io::Result<()> {
+        // `..` is an entry like any other. The condition spares the usual container opening the directory.
+        if !self.tree.root.user.is_root() {
+            let directory = self.directory()?;
+            self.check_search(&directory)?;
+        }
         // If the directory of a guest's descriptor has been moved, its old path would give another parent.
         if let Some(start) = self.start.take() {
             let reached = std::mem::replace(&mut self.path, start.path);
