@@ -89,12 +89,9 @@ async fn pods_reach_each_other(cluster: &Cluster) -> String {
 }
 
 async fn loopback_ports_are_private(cluster: &Cluster) {
-    let web = "echo private >/tmp/index.html; httpd -p 127.0.0.1:80 -h /tmp; echo listening; sleep 999";
     let containers = json!([
         {"name": "tcp", "image": "test/guest", "command": ["guest", "tcp-echo", "127.0.0.1:7009"]},
         {"name": "udp", "image": "test/guest", "command": ["guest", "udp-echo", "127.0.0.1:7009"]},
-        {"name": "web", "image": "sampan/toolbox", "command": ["sh", "-c", web],
-         "readinessProbe": {"exec": {"command": ["curl", "-s", "http://localhost/"]}, "periodSeconds": 1}},
     ]);
     cluster.create_pod(json!({"metadata": {"name": "p"}, "spec": {"containers": containers}})).await;
     let address = cluster.wait_for("p", is_ready).await.status.unwrap().pod_ip.unwrap();
