@@ -114,7 +114,8 @@ macro_rules! for_version {
                 this.set_times(times(accessed, modified)?).await
             });
             method!(instance, "set-times-at", |this, lookup: PathFlags, path: String, accessed: Time, modified: Time| {
-                let (path, times) = (relative(path)?, times(accessed, modified)?);
+                let path = relative(path)?;
+                let times = times(accessed, modified)?;
                 this.directory()?.run(move |parent| parent.set_times_at(&path, last_link(lookup), times)).await
             });
             method!(instance, "set-size", |this, size: u64| this.resize(size).await);
@@ -140,7 +141,8 @@ macro_rules! for_version {
             method!(instance, "link-at", |this, lookup: types::PathFlags, path: String, to: Receiver, new: String| with guest {
                 let to = guest.descriptor(&to)?;
             }; {
-                let (path, new) = (relative(path)?, relative(new)?);
+                let path = relative(path)?;
+                let new = relative(new)?;
                 this.directory()?.run(move |parent| parent.link(&path, last_link(lookup), to.directory()?, &new)).await
             });
             // The adapter that most components have inside refuses to sync a directory. A guest that syncs a file and then
@@ -149,7 +151,8 @@ macro_rules! for_version {
                 let to = guest.descriptor(&to)?;
                 let synced = guest.files.synced;
             }; {
-                let (path, new) = (relative(path)?, relative(new)?);
+                let path = relative(path)?;
+                let new = relative(new)?;
                 this.directory()?.run(move |parent| parent.rename_durably(&path, to.directory()?, &new, synced)).await
             });
             Ok(())

@@ -14,7 +14,8 @@ const MAX_BUFFERS: u32 = 1024;
 
 pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
     define!(linker, fd_read(fd: u32, vector: u32, count: u32, result: u32), |call| {
-        let (file, offset) = (call.descriptor(fd)?, call.slot(fd)?.offset);
+        let file = call.descriptor(fd)?;
+        let offset = call.slot(fd)?.offset;
         let read = call.read(&file, offset, vector, count).await?;
         call.slot(fd)?.offset = offset.saturating_add(read as u64);
         call.set_count(result, read)
@@ -122,7 +123,8 @@ impl Call<'_> {
         let appends = self.slot(fd)?.modes.contains(Fdflags::APPEND);
         let start = if appends { Position::End } else { Position::At(offset) };
         let buffers = self.buffers(vector, count)?;
-        let (mut done, mut end) = (0, offset);
+        let mut done = 0;
+        let mut end = offset;
         // The count must fit into the result, although buffers may overlap.
         while done < i32::MAX as usize - MAX_WRITE
             && let Some(piece) = self.gather(&buffers, done)?

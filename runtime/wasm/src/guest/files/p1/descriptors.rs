@@ -35,7 +35,8 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
         call.set_bytes(buffer, name.as_bytes())
     });
     define!(linker, fd_fdstat_get(fd: u32, result: u32), |call| {
-        let (file, fs_flags) = (call.descriptor(fd)?, call.slot(fd)?.modes);
+        let file = call.descriptor(fd)?;
+        let fs_flags = call.slot(fd)?.modes;
         let fs_rights_base = rights(&file);
         // wasi-libc opens a file with no more rights than its directory passes on.
         let fs_rights_inheriting = if file.is(FileKind::Directory) { Rights::all() } else { fs_rights_base };
@@ -43,7 +44,8 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
         call.set(result, Fdstat { fs_filetype, fs_flags, fs_rights_base, fs_rights_inheriting })
     });
     define!(linker, fd_fdstat_set_flags(fd: u32, modes: i32), |call| {
-        let (slot, modes) = (call.slot(fd)?, Fdflags::try_from(modes)?);
+        let slot = call.slot(fd)?;
+        let modes = Fdflags::try_from(modes)?;
         let changed = modes.symmetric_difference(slot.modes);
         // Calls on a stream always wait, and a program that expects otherwise would hang.
         if slot.descriptor.is_stream() && (changed & modes).contains(Fdflags::NONBLOCK) {

@@ -30,7 +30,8 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
     });
     define!(linker, path_filestat_set_times(fd: u32, lookup: i32, path: u32, length: u32, accessed: u64, modified: u64, flags: i32), |call| {
         let (directory, path) = call.path(fd, path, length)?;
-        let (last, times) = (last_link(lookup)?, times(accessed, modified, flags)?);
+        let last = last_link(lookup)?;
+        let times = times(accessed, modified, flags)?;
         Ok(directory.run(move |parent| parent.set_times_at(&path, last, times)).await?)
     });
     define!(linker, path_readlink(fd: u32, path: u32, length: u32, buffer: u32, size: u32, result: u32), |call| {
@@ -88,8 +89,9 @@ impl Call<'_> {
         (fd, lookup, path, length, open, rights, _, modes, result): Open,
     ) -> Result<(), Failure> {
         let path = relative(self.string(path, length)?)?;
-        let (open, rights, modes) =
-            (Oflags::try_from(open)?, Rights::from_bits_truncate(rights), Fdflags::try_from(modes)?);
+        let open = Oflags::try_from(open)?;
+        let rights = Rights::from_bits_truncate(rights);
+        let modes = Fdflags::try_from(modes)?;
         let flags = OpenFlags {
             read: rights.contains(Rights::FD_READ),
             write: rights.contains(Rights::FD_WRITE),
