@@ -198,6 +198,11 @@ impl Publisher {
         if let Some(commands) = current.as_ref().filter(|commands| !commands.is_closed()) {
             return Ok(commands.clone());
         }
+        if container.kill.is_cancelled() {
+            // A killed container's calls outlive its subscriber for a moment. A clean session with the subscriber's client
+            // ID would discard the messages that wait for the next container.
+            return Err(self.timeout_error());
+        }
         let random = getrandom::u64().map_err(Unsupported::Random)?;
         let named = self.broker.publisher_id.as_ref().or(self.broker.fallback_id.as_ref());
         let client_id = named.cloned().unwrap_or_else(|| format!("sampan{random:016x}"));
