@@ -64,7 +64,10 @@ struct Queue {
     chunks: VecDeque<Chunk>,
     bytes: usize,
     writing: bool,
+    /// Whether the writer has yet to write the log's end.
     closed: bool,
+    /// Whether the log takes no more lines.
+    has_ended: bool,
     waiting: Vec<Waker>,
 }
 
@@ -177,11 +180,13 @@ impl Log {
         self.0.bytes_on_disk.load(Ordering::Relaxed)
     }
 
-    /// Ends the log: writes the queue and incomplete lines, and closes the file.
+    /// Ends the log: writes the queue and incomplete lines, and closes the file. Later lines are dropped, since they would
+    /// create the directory of a removed pod again.
     pub(crate) async fn close(&self) {
         {
             let mut queue = self.0.queue.lock();
             queue.closed = true;
+            queue.has_ended = true;
             self.start_writer(&mut queue);
         }
         loop {
@@ -227,6 +232,9 @@ impl Log {
         }
         let chunk = Chunk { source, time: SystemTime::now(), bytes };
         let mut queue = self.0.queue.lock();
+        if queue.has_ended {
+            return;
+        }
         queue.bytes += chunk.bytes.len() + OVERHEAD;
         queue.chunks.push_back(chunk);
         self.start_writer(&mut queue);
@@ -379,6 +387,9 @@ mod tests {
         assert_eq!(log_lines(&log, 5).await, 30);
         log.close().await;
         assert_eq!(lines_in_file(&log), 35);
+        log_lines(&log, 1).await;
+        log.flush().await;
+        assert_eq!(lines_in_file(&log), 35, "a closed log takes no lines");
     }
 
     #[tokio::test]
