@@ -144,10 +144,14 @@ all_running() {
   done
 }
 
-# free_ports COUNT: prints that many different TCP ports.
+# free_ports COUNT: prints that many different TCP ports. They lie below the ephemeral ports, one of which the kernel could give
+# to a running node before the caller listens on it.
 free_ports() {
-  python3 -c 'import socket, sys
-servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(int(sys.argv[1]))]
+  python3 -c 'import contextlib, random, socket, sys
+servers = []
+while len(servers) < int(sys.argv[1]):
+    with contextlib.suppress(OSError):
+        servers.append(socket.create_server(("127.0.0.1", random.randrange(20000, 30000))))
 print(*(server.getsockname()[1] for server in servers))' "$1"
 }
 
