@@ -24,6 +24,7 @@ pub mod names;
 pub mod next_images;
 pub mod openapi;
 pub mod patch;
+pub mod phases;
 pub mod problems;
 pub mod quantity;
 pub mod quota;

@@ -1,5 +1,6 @@
 //! The readiness of any object: a rule for each kind that has one, and kstatus' conventions for all others.
 
+use sampan_api::phases::ReleasePhase;
 use serde_json::Value;
 
 use crate::Readiness::{self, Failed, InProgress, Ready};
@@ -13,9 +14,6 @@ const PROVISIONING: [&str; 2] = [
     "/metadata/annotations/volume.kubernetes.io~1selected-node",
     "/metadata/annotations/volume.kubernetes.io~1storage-provisioner",
 ];
-/// The phases of a Release that last until it gets another bundle, other variables or a repair.
-const RELEASE_FAILURES: [&str; 6] =
-    ["Failed", "NotReady", "Rejected", "RolledBack", "Stopped", "VariablesError"];
 
 /// The readiness of a live object, which must have its `apiVersion` and `kind`.
 ///
@@ -85,10 +83,13 @@ fn release(object: &Value) -> Readiness {
     let Some(ready) = condition(object, "Ready").filter(|_| !is_unseen(object)) else {
         return InProgress(NOT_OBSERVED.to_owned());
     };
-    match text(ready, "/reason") {
-        _ if is(object, "Ready") => Ready,
-        phase if RELEASE_FAILURES.contains(&phase) => Failed(explain(ready, "")),
-        _ => InProgress(explain(ready, "it is not ready")),
+    let phase: ReleasePhase = text(ready, "/reason").parse().unwrap_or_default();
+    if is(object, "Ready") {
+        Ready
+    } else if phase.is_stuck() {
+        Failed(explain(ready, ""))
+    } else {
+        InProgress(explain(ready, "it is not ready"))
     }
 }
 

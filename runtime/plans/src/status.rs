@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use sampan_api::phases::PlanPhase;
 use sampan_rollout::waves::Waves;
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +16,7 @@ const MAX_MESSAGE: usize = 400;
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Status {
     pub(crate) observed_generation: i64,
-    /// `Waiting`, `Upgrading`, `Complete` or `Failed`.
-    pub(crate) phase: String,
+    pub(crate) phase: PlanPhase,
     pub(crate) message: String,
     /// Such as `2/5`.
     pub(crate) upgraded: String,
@@ -40,7 +40,7 @@ pub(crate) struct Status {
 pub(crate) struct Condition {
     pub(crate) r#type: String,
     pub(crate) status: String,
-    pub(crate) reason: String,
+    pub(crate) reason: PlanPhase,
     pub(crate) observed_generation: i64,
     pub(crate) last_transition_time: Timestamp,
 }
@@ -156,26 +156,27 @@ impl Status {
         let stuck = all.iter().find(|entry| entry.step != Step::Done && !entry.message.is_empty());
         let failed: Vec<&Entry> = all.iter().filter(|entry| entry.step == Step::Failed).collect();
         let (phase, message) = match (&self.failure, active) {
-            (Some(failure), _) => ("Failed", failure.clone()),
-            (None, Some(entry)) => ("Upgrading", entry.describe()),
-            _ if all.is_empty() => ("Waiting", "the nodeSelector selects no machine".to_owned()),
-            _ if done == all.len() => ("Complete", String::new()),
+            (Some(failure), _) => (PlanPhase::Failed, failure.clone()),
+            (None, Some(entry)) => (PlanPhase::Upgrading, entry.describe()),
+            _ if all.is_empty() => (PlanPhase::Waiting, "the nodeSelector selects no machine".to_owned()),
+            _ if done == all.len() => (PlanPhase::Complete, String::new()),
             // The thresholds of the waves have allowed these failures.
             _ if done + failed.len() == all.len() => {
                 let first = failed.first().map(|entry| entry.describe()).unwrap_or_default();
-                ("Complete", format!("{} failed ({first})", failed.len()))
+                (PlanPhase::Complete, format!("{} failed ({first})", failed.len()))
             }
-            _ => ("Waiting", waiting.or_else(|| stuck.map(Entry::describe)).unwrap_or_default()),
+            _ => (PlanPhase::Waiting, waiting.or_else(|| stuck.map(Entry::describe)).unwrap_or_default()),
         };
-        (self.phase, self.message) = (phase.to_owned(), message);
+        self.phase = phase;
+        self.message = message;
         let before = std::mem::take(&mut self.conditions);
         for kind in ["Complete", "Failed"] {
-            let status = if kind == phase { "True" } else { "False" };
+            let status = if kind == phase.as_ref() { "True" } else { "False" };
             let same = before.iter().find(|old| old.r#type == kind && old.status == status);
             self.conditions.push(Condition {
                 r#type: kind.to_owned(),
                 status: status.to_owned(),
-                reason: phase.to_owned(),
+                reason: phase,
                 observed_generation: self.observed_generation,
                 last_transition_time: same.map_or(now, |old| old.last_transition_time),
             });

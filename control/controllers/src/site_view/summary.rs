@@ -12,6 +12,7 @@ use jiff::{Timestamp, ToSpan as _};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
+use sampan_api::phases::{SiteHealth, SiteState};
 use sampan_api::sites::{AHEAD_PREFIX, HOLD, PIN_PREFIX};
 use sampan_api::time::format_seconds;
 use sampan_problems::{Problem, Severity};
@@ -63,18 +64,18 @@ pub(super) fn summarize(observed: &Observed<'_>) -> Summary {
     let online = nodes.iter().filter(|node| is_online(node)).count();
     let clone = nodes.iter().find_map(|node| clone_warning(node));
     let state = match online {
-        _ if nodes.is_empty() => "Empty",
-        0 => "Offline",
-        _ if clone.is_some() => "Cloned",
-        _ if online < nodes.len() => "Partial",
-        _ => "Online",
+        _ if nodes.is_empty() => SiteState::Empty,
+        0 => SiteState::Offline,
+        _ if clone.is_some() => SiteState::Cloned,
+        _ if online < nodes.len() => SiteState::Partial,
+        _ => SiteState::Online,
     };
     let health = match observed.problems.first().map(|worst| worst.severity) {
-        _ if online == 0 => "Unknown",
-        Some(Severity::Failed) => "Failed",
-        Some(Severity::NotReady) => "NotReady",
-        Some(Severity::Warning) => "Degraded",
-        None => "Ready",
+        _ if online == 0 => SiteHealth::Unknown,
+        Some(Severity::Failed) => SiteHealth::Failed,
+        Some(Severity::NotReady) => SiteHealth::NotReady,
+        Some(Severity::Warning) => SiteHealth::Degraded,
+        None => SiteHealth::Ready,
     };
     let message = message(observed);
     let listed: Vec<_> = observed.problems.iter().take(MAX_LISTED).collect();
@@ -128,7 +129,7 @@ fn message(observed: &Observed<'_>) -> Value {
 }
 
 /// The health by the conventions that `kubectl wait` and `sampan_readiness` follow.
-fn conditions(health: &str, cause: Option<&str>, observed: &Observed<'_>) -> Value {
+fn conditions(health: SiteHealth, cause: Option<&str>, observed: &Observed<'_>) -> Value {
     let condition = |kind: &str, status: &str| {
         let mut held = observed.before.get("conditions").and_then(Value::as_array).into_iter().flatten();
         let same = held.find(|one| text(one, "/type") == Some(kind) && text(one, "/status") == Some(status));
@@ -138,10 +139,10 @@ fn conditions(health: &str, cause: Option<&str>, observed: &Observed<'_>) -> Val
         json!({"type": kind, "status": status, "reason": health, "message": message, "lastTransitionTime": since})
     };
     match health {
-        "Ready" | "Degraded" => json!([condition("Ready", "True")]),
-        "Unknown" => json!([condition("Ready", "Unknown")]),
-        "Failed" => json!([condition("Ready", "False"), condition("Stalled", "True")]),
-        _ => json!([condition("Ready", "False")]),
+        SiteHealth::Ready | SiteHealth::Degraded => json!([condition("Ready", "True")]),
+        SiteHealth::Unknown => json!([condition("Ready", "Unknown")]),
+        SiteHealth::Failed => json!([condition("Ready", "False"), condition("Stalled", "True")]),
+        SiteHealth::NotReady => json!([condition("Ready", "False")]),
     }
 }
 

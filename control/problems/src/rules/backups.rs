@@ -1,6 +1,7 @@
 //! Scheduled backups that fail, lack data, or are late.
 
 use jiff::SignedDuration;
+use sampan_api::phases::SnapshotReason;
 use serde_json::Value;
 
 use super::fields::{after, condition_with, name_of, problem, text, time, transition};
@@ -14,28 +15,28 @@ const GRACE: SignedDuration = SignedDuration::from_hours(1);
 pub(crate) fn schedule(inspection: &mut Inspection, schedule: &Value) {
     let destination = text(schedule, "/status/destination");
     let (reason, since, what, cure) = if let Some(ready) = condition_with(schedule, "Ready", "False") {
-        let (reason, what, cure) = match text(ready, "/reason") {
-            "Incomplete" => (
+        let (reason, what, cure) = match text(ready, "/reason").parse().unwrap_or_default() {
+            SnapshotReason::Incomplete => (
                 "BackupIncomplete",
                 "is not sound",
                 "bring back a node that is away, or stop what writes to a claim from outside its pods; the next backup tries again",
             ),
-            "Missing" => (
+            SnapshotReason::Missing => (
                 "BackupMissing",
                 "is gone",
                 "the next one ends this; 'sampan snapshot save' covers the time until then",
             ),
-            "NotMounted" => (
+            SnapshotReason::NotMounted => (
                 "BackupFailing",
                 "has failed",
                 "mount the disk. If the directory has left it on purpose, delete this SnapshotSchedule and the disk's line in /etc/fstab",
             ),
-            "NoSpace" => (
+            SnapshotReason::NoSpace => (
                 "BackupFailing",
                 "has failed",
                 "free space there, or use a larger disk; it is tried again by itself",
             ),
-            _ => (
+            SnapshotReason::Failed | SnapshotReason::Saved => (
                 "BackupFailing",
                 "has failed",
                 "check the destination, and the link and the keys of a bucket; it is tried again by itself",

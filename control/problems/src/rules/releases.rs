@@ -1,5 +1,6 @@
 //! Releases whose applications do not run or whose updates have failed, and sites that are ahead of a restored database.
 
+use sampan_api::phases::ReleasePhase;
 use sampan_api::sites::AHEAD_PREFIX;
 use serde_json::Value;
 
@@ -8,15 +9,11 @@ use crate::Severity::{Failed, NotReady, Warning};
 use crate::inspection::Relation;
 use crate::{Inspection, Problem};
 
-/// The phases that last until somebody acts. The others are those of an update that is under way or waits for its time.
-const STUCK: [&str; 8] =
-    ["Ahead", "Failed", "NotReady", "Rejected", "RolledBack", "SourceError", "Stopped", "VariablesError"];
-
 pub(crate) fn release(inspection: &mut Inspection, release: &Value) {
     let name = name_of(release);
     let has = |pointer| release.pointer(pointer).is_some_and(|value| !value.is_null());
-    let phase = text(release, "/status/phase");
-    let is_stuck = STUCK.contains(&phase);
+    let phase: ReleasePhase = text(release, "/status/phase").parse().unwrap_or_default();
+    let is_stuck = phase.is_stuck();
     let mut message = match text(release, "/status/message") {
         "" => "it has no status yet".to_owned(),
         message => message.to_owned(),
@@ -29,7 +26,7 @@ pub(crate) fn release(inspection: &mut Inspection, release: &Value) {
     let (severity, reason) = if !is_fleet && !has("/status/current") {
         message = format!("no version runs: {message}");
         (if is_stuck { Failed } else { unless_peer("/status/next/awaitsPeer") }, "NoRunningVersion")
-    } else if !is_fleet && phase == "Failed" {
+    } else if !is_fleet && phase == ReleasePhase::Failed {
         (Failed, "ReleaseNotReady")
     } else if !is_fleet && has("/status/unready") {
         // The phase may be that of an update.
@@ -43,9 +40,9 @@ pub(crate) fn release(inspection: &mut Inspection, release: &Value) {
         return;
     };
     let cure = match (reason, phase) {
-        (_, "VariablesError") => "correct the variables that the message names".to_owned(),
-        (_, "SourceError") => "check the Release's URL, its credentials and the link".to_owned(),
-        ("ReleaseNotReady", _) | (_, "NotReady") => {
+        (_, ReleasePhase::VariablesError) => "correct the variables that the message names".to_owned(),
+        (_, ReleasePhase::SourceError) => "check the Release's URL, its credentials and the link".to_owned(),
+        ("ReleaseNotReady", _) | (_, ReleasePhase::NotReady) => {
             "cure the problems of its pods and nodes, or apply another version".to_owned()
         }
         _ if is_stuck => format!(

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_api::phases::PlanPhase;
 use sampan_rollout::node_call::CallError;
 
 use self::turns::{Obstacle, Obstacles};
@@ -90,7 +91,7 @@ pub(crate) struct Decision {
 pub(crate) fn decide(status: &mut Status, observed: &Observed<'_>) -> Decision {
     let before: BTreeMap<String, Step> =
         status.machines.iter().map(|it| (it.name.clone(), it.step)).collect();
-    let phase = (status.observed_generation, status.phase.clone());
+    let phase = (status.observed_generation, status.phase);
     observe::select(status, observed);
     let fetching = observe::binaries(status, observed);
     observe::machines(status, observed);
@@ -117,7 +118,7 @@ pub(crate) fn decide(status: &mut Status, observed: &Observed<'_>) -> Decision {
     status.summarize(fetching.or(window).or(other).or(wave), observed.now);
     let changed = status.machines.iter().filter(|entry| before.get(&entry.name) != Some(&entry.step));
     decision.notices = changed.filter_map(notice).collect();
-    if phase != (status.observed_generation, status.phase.clone()) {
+    if phase != (status.observed_generation, status.phase) {
         decision.notices.extend(conclusion(status));
     }
     decision
@@ -142,7 +143,7 @@ fn notice(entry: &Entry) -> Option<PendingEvent> {
 fn conclusion(status: &Status) -> Option<PendingEvent> {
     match &status.failure {
         Some(failure) => Some(PendingEvent { is_warning: true, reason: "Failed", message: failure.clone() }),
-        None => (status.phase == "Complete").then(|| PendingEvent {
+        None => (status.phase == PlanPhase::Complete).then(|| PendingEvent {
             is_warning: false,
             reason: "Complete",
             message: match status.message.as_str() {

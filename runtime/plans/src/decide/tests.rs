@@ -184,7 +184,11 @@ impl Cluster {
 
     #[track_caller]
     fn says(&self, phase: &str, part: &str) {
-        assert!(self.status.phase == phase && self.status.message.contains(part), "{:?}", self.status);
+        assert!(
+            self.status.phase.as_ref() == phase && self.status.message.contains(part),
+            "{:?}",
+            self.status
+        );
     }
 }
 
@@ -192,7 +196,7 @@ impl Cluster {
 fn servers_go_one_at_a_time_with_the_leader_last_and_then_agents_in_groups() {
     let mut cluster = Cluster::new(&["s1", "s2", "s3", "a1", "a2", "a3"], &json!({"concurrency": 2}));
     assert_eq!(cluster.finish(), ["s2", "s3", "s1", "a1 a2", "a3"]);
-    assert_eq!((cluster.status.phase.as_str(), cluster.status.upgraded.as_str()), ("Complete", "6/6"));
+    assert_eq!((cluster.status.phase.as_ref(), cluster.status.upgraded.as_str()), ("Complete", "6/6"));
     assert!(cluster.polls_only_servers());
     assert_eq!(cluster.notices.iter().filter(|notice| notice.reason == "Complete").count(), 1);
     cluster.join("a4");

@@ -320,7 +320,7 @@ impl Release {
             uid: Some(self.uid.clone()),
             ..ObjectReference::default()
         };
-        self.applier.recorder().event(&object, kind, notice.reason, notice.message);
+        self.applier.recorder().event(&object, kind, notice.reason.into(), notice.message);
     }
 
     /// The items of the list at a path.

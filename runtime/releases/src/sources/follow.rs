@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Secret;
+use sampan_api::phases::ReleaseReason;
 use sampan_bundle::{Access, Bundle, BundleError, Digest, Offer, PublicKey, Revision, Selector, Source};
 use sampan_cri::PullCredentials;
 use sampan_images::{DigestError, Timeouts};
@@ -123,7 +124,8 @@ pub(crate) async fn run(release: &Release, machine: &Arc<Machine>) {
             .update(&mut |status, _| {
                 (status.fetching, status.source_error_cause) = (None, cause.clone());
                 let is_new = std::mem::replace(&mut status.source_error, error.clone()) != error;
-                let notice = |message| PendingEvent { is_warning: true, reason: "SourceError", message };
+                let notice =
+                    |message| PendingEvent { is_warning: true, reason: ReleaseReason::SourceError, message };
                 Vec::from_iter(error.clone().filter(|_| is_new).map(notice))
             })
             .await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kube::api::DynamicObject;
+use sampan_api::phases::ReleaseReason;
 use sampan_client::list_watch::{Event, list_watch};
 use sampan_images::Digest;
 use sampan_manifests::Applier;
@@ -118,7 +119,7 @@ impl Intake {
         let release = Release::open(&self.client, name, IfMissing::Create).await?;
         let refused = |error: &dyn std::error::Error| {
             let message = format!("Refused a bundle from a file: {}", chain(error));
-            PendingEvent { is_warning: true, reason: "Refused", message }
+            PendingEvent { is_warning: true, reason: ReleaseReason::Refused, message }
         };
         let recorded = match stored.await.unwrap_or_else(|error| Err(error.into())) {
             Ok(stored) => Box::pin(release.record_bundle(&self.machine, stored, offered.bundle())).await,
@@ -165,7 +166,7 @@ impl Intake {
             let message = format!("Took over {}", file.display());
             Vec::from_iter(status.adopt(bundle.clone(), now).then_some(PendingEvent {
                 is_warning: false,
-                reason: "Adopted",
+                reason: ReleaseReason::Adopted,
                 message,
             }))
         };

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sampan_api::phases::ReleaseReason;
 use sampan_manifests::Target;
 use sampan_rollout::duration::{SpecDuration, duration};
 use sampan_util::error::chain;
@@ -180,7 +181,7 @@ async fn change_source(release: &Release, machine: &Arc<Machine>) -> Result<bool
         for Change { manifest, .. } in &changes {
             let (target, ..) = release.applier.apply(manifest).await?;
             let message = format!("Applied {target}: updates arrive with it");
-            release.record(PendingEvent { is_warning: false, reason: "SourceChanged", message });
+            release.record(PendingEvent { is_warning: false, reason: ReleaseReason::SourceChanged, message });
         }
     }
     let message = refusal.map(|why| format!("a change of the source is not applied, because {why}"));
@@ -189,7 +190,8 @@ async fn change_source(release: &Release, machine: &Arc<Machine>) -> Result<bool
             return Vec::new();
         }
         let is_new = std::mem::replace(&mut status.source_change, message.clone()) != message;
-        let notice = |message| PendingEvent { is_warning: true, reason: "SourceChangeHeld", message };
+        let notice =
+            |message| PendingEvent { is_warning: true, reason: ReleaseReason::SourceChangeHeld, message };
         Vec::from_iter(message.clone().filter(|_| is_new).map(notice))
     };
     Ok(release.update(&mut record).await?.source_change.is_some())

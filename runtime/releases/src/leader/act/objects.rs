@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use sampan_api::phases::ReleaseReason;
 use sampan_kinds::pod_settings;
 use sampan_manifests::{DataDeletion, LAST_APPLIED, Pruned, Target, superfluous};
 use serde_json::{Map, Value, json};
@@ -123,7 +124,7 @@ pub(super) async fn apply_each(
     // One event for each warning would displace the events that tell how the update went.
     if let Some(first) = first_warning {
         let message = format!("{first} (warning 1 of {count}; the server's log has all of them)");
-        release.record(PendingEvent { is_warning: true, reason: "ApiWarning", message });
+        release.record(PendingEvent { is_warning: true, reason: ReleaseReason::ApiWarning, message });
     }
     Ok(())
 }
@@ -175,7 +176,7 @@ pub(super) async fn prune(
             Pruned::Deleted => tracing::info!(release = release.name, %target, "deleted"),
             Pruned::Kept(why) => {
                 let message = format!("Kept {target}, which the release does not have: {why}");
-                release.record(PendingEvent { is_warning: false, reason: "Kept", message });
+                release.record(PendingEvent { is_warning: false, reason: ReleaseReason::Kept, message });
             }
         }
     }
@@ -248,7 +249,7 @@ pub(super) async fn create_prerequisites(release: &Release, objects: &[Value]) -
 }
 
 fn record_skipped(release: &Release, message: String) {
-    release.record(PendingEvent { is_warning: true, reason: "ObjectSkipped", message });
+    release.record(PendingEvent { is_warning: true, reason: ReleaseReason::ObjectSkipped, message });
 }
 
 /// The patch that gives a restored object of a snapshot its own labels and annotations. Applying it has recorded all its

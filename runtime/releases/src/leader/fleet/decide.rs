@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use sampan_api::phases::ReleaseReason;
 use sampan_api::selector::{LabelSelector, SelectorError};
 use sampan_rollout::sites::Site;
 use sampan_rollout::waves::{Member, Policy, Progress, Tally, Verdict};
@@ -198,7 +199,7 @@ pub(super) fn decide(status: &mut Status, observed: &Observed<'_>, now: Timestam
         };
         if matches!(verdict, Some(Verdict::Running(_))) && rollout.waves.current() != wave {
             let message = format!("version {version} begins wave {}", rollout.waves.current());
-            events.push(PendingEvent { is_warning: false, reason: "Wave", message });
+            events.push(PendingEvent { is_warning: false, reason: ReleaseReason::Wave, message });
         }
         events.extend(verdict.into_iter().flat_map(|verdict| status.conclude_waves(&verdict, now)));
     }

@@ -97,7 +97,7 @@ impl Cluster {
         let observed =
             Observed { release: "shop", spec: &self.spec, selection: &selection, sites: &self.sites };
         let events = decide(&mut self.status, &observed, self.now);
-        self.events.extend(events.iter().map(|event| event.reason));
+        self.events.extend(events.iter().map(|event| <&str>::from(event.reason)));
         stored(&mut self.status);
         let mut switched = String::new();
         for (name, state) in self.sites.iter().filter(|(_, state)| observed.can_work_on(state)) {
@@ -175,7 +175,11 @@ impl Cluster {
 
     #[track_caller]
     fn says(&self, phase: &str, part: &str) {
-        assert!(self.status.phase == phase && self.status.message.contains(part), "{:#?}", self.status);
+        assert!(
+            self.status.phase.as_ref() == phase && self.status.message.contains(part),
+            "{:#?}",
+            self.status
+        );
     }
 }
 
@@ -213,7 +217,7 @@ fn offline_and_new_sites_get_the_newest_good_version_and_not_one_that_has_stoppe
         "version 3 has stopped in wave 1 of 3: 1 of 1 failed, and 90% must succeed (a: it broke)",
     );
     assert!(matches!(cluster.status.progress("digest of 3"), Progress::Failed(_)));
-    assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), ("21222", "RolledBack"));
+    assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_ref()), ("21222", "RolledBack"));
     cluster.plug("b", true);
     cluster.plug("f", true);
     assert_eq!((cluster.settle(), cluster.versions()), (vec!["bf".into()], "222222".into()));
@@ -316,7 +320,7 @@ fn a_stop_withdraws_the_update_from_sites_that_wait_for_their_window() {
         sampan_client::from_json(&json!({"startTime": "20:00", "endTime": "23:00"})).unwrap();
     assert_eq!(cluster.release("2"), ["b"]);
     cluster.says("RollingOut", "1 of 2 updated, and the others wait for their windows");
-    assert_eq!(cluster.statuses["a"].phase, "Waiting");
+    assert_eq!(cluster.statuses["a"].phase.as_ref(), "Waiting");
     cluster.broken = "3";
     assert_eq!(cluster.release("3"), ["b"]);
     // Version 2 has become good, so the site waits for that one.
@@ -348,11 +352,11 @@ fn a_rejection_ends_when_the_sites_variables_are_corrected() {
         for version in versions {
             cluster.release(version);
         }
-        assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), ("1", "Rejected"));
+        assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_ref()), ("1", "Rejected"));
         cluster.site("a").variables.clear();
         cluster.settle();
         let expected = (versions.last().copied().unwrap_or("1"), "Ready");
-        assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), expected);
+        assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_ref()), expected);
     }
 }
 
@@ -362,9 +366,9 @@ fn a_rejection_ends_when_the_site_gets_another_version() {
     cluster.site("a").variables.insert("INVALID".into(), "2".into());
     cluster.settle();
     cluster.release("2");
-    assert_eq!(cluster.statuses["a"].phase, "Rejected");
+    assert_eq!(cluster.statuses["a"].phase.as_ref(), "Rejected");
     cluster.release("3");
-    assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_str()), ("3", "Ready"));
+    assert_eq!((cluster.versions().as_str(), cluster.statuses["a"].phase.as_ref()), ("3", "Ready"));
 }
 
 #[test]
@@ -431,7 +435,7 @@ fn stopped_at_version_2() -> Cluster {
     cluster.release("2");
     cluster.stalled = "";
     cluster.settle();
-    assert_eq!((cluster.versions().as_str(), cluster.status.phase.as_str()), ("212", "Stopped"));
+    assert_eq!((cluster.versions().as_str(), cluster.status.phase.as_ref()), ("212", "Stopped"));
     cluster
 }
 
@@ -653,7 +657,7 @@ fn a_site_whose_update_fails_after_a_restore_does_not_go_back_to_the_backups_ver
     cluster.site("b").ahead.clear();
     cluster.plug("b", true);
     cluster.settle();
-    assert_eq!((cluster.versions().as_str(), cluster.statuses["b"].phase.as_str()), ("44", "Failed"));
+    assert_eq!((cluster.versions().as_str(), cluster.statuses["b"].phase.as_ref()), ("44", "Failed"));
 }
 
 #[test]

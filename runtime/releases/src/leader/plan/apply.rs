@@ -1,5 +1,6 @@
 //! The stages that change what runs: applying a version's objects, and pruning the old ones after its trial.
 
+use sampan_api::phases::ReleaseReason;
 use sampan_manifests::DataDeletion;
 use sampan_runs::Occasion;
 
@@ -80,7 +81,7 @@ pub(super) fn conclude(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     claims::name_left(turn, &next.revision, &previous, &version)?;
     let watched = trial::watched(turn, &version)?;
     for (.., message) in turn.inspect(&watched.targets, Depth::Connections)?.broken() {
-        turn.remark(&next.revision, "WillNotWork", format!("Warning: {message}"));
+        turn.remark(&next.revision, ReleaseReason::WillNotWork, format!("Warning: {message}"));
     }
     let changes_source = turn.need(turn.seen.changes_source, || Query::ChangesSource(version.clone()))?;
     let source_change = changes_source.then(|| "a change of the source is being tried".to_owned());

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use sampan_api::phases::ReleaseReason;
 use sampan_manifests::Target;
 use sampan_runs::{JobRecord, Runs};
 
@@ -28,7 +29,7 @@ pub(crate) enum Change {
     Retire(Vec<(String, String)>),
     Logs(FailureLogs),
     /// A sentence about the update to a revision, with the reason of its event.
-    Remark(Revision, &'static str, String),
+    Remark(Revision, ReleaseReason, String),
     /// The rollback of an update has put back the copy of a claim, and moved its data to this directory.
     ClaimRestored(Box<Update>, Option<ClaimDirectory>),
     /// It leaves this claim as it is, for this reason.
@@ -81,7 +82,7 @@ impl Change {
                 status.runs.get_or_insert_default().retire(&is_part);
             }
             Self::Logs(logs) => status.failure_logs = Some(logs.clone()),
-            Self::Remark(about, reason, message) => return status.remark(about, reason, message.clone()),
+            Self::Remark(about, reason, message) => return status.remark(about, *reason, message.clone()),
             Self::ClaimRestored(update, kept) => {
                 status.undo_runs(update);
                 if let Some(kept) = kept {

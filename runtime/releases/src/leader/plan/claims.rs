@@ -1,5 +1,6 @@
 //! The claims of a release: which they are, and which of them an update leaves behind.
 
+use sampan_api::phases::ReleaseReason;
 use serde_json::Value;
 
 use super::turn::{Flow, Turn};
@@ -72,7 +73,7 @@ pub(super) fn name_left(turn: &mut Turn<'_>, about: &Revision, from: &Rendering,
             let message = format!(
                 "The claim {namespace}/{name} is kept with its data, although the running version does not use it"
             );
-            turn.remark(about, "ClaimKept", message);
+            turn.remark(about, ReleaseReason::ClaimKept, message);
         }
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
+use sampan_api::phases::ReleaseReason;
 use sampan_rollout::objects::escape;
 use sampan_volumes::data::{Outcome, PodName, Task};
 use sampan_volumes::volume;
@@ -205,7 +206,7 @@ pub(super) fn put_back(turn: &mut Turn<'_>, next: &Update, claims: &[ClaimDirect
         for object in stopped {
             let message =
                 format!("The rollback has deleted {object}, which used a claim that gets its copy back");
-            turn.remark(&next.revision, "Stopped", message);
+            turn.remark(&next.revision, ReleaseReason::Stopped, message);
         }
         turn.reach(Milestone::PodsRemoved);
     }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use sampan_api::phases::ReleaseReason;
 use sampan_bundle::{DeletePolicy, Hook, HookEvent};
 use sampan_manifests::Target;
 use sampan_readiness::{Readiness, readiness};
@@ -91,7 +92,9 @@ pub(super) fn run(turn: &mut Turn<'_>, next: &Update, progress: &Hooks, version:
                 if number < progress.done { DeletePolicy::HookSucceeded } else { DeletePolicy::HookFailed };
             match attempt(clean_up(turn, version, *position, hook, policy))? {
                 Ok(()) => {}
-                Err(Report::Failed(why)) => turn.warn("ObjectSkipped", format!("failed to clean up {why}")),
+                Err(Report::Failed(why)) => {
+                    turn.warn(ReleaseReason::ObjectSkipped, format!("failed to clean up {why}"))
+                }
                 Err(report) => return Ok(report),
             }
         }

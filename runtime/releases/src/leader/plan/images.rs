@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use sampan_api::phases::ReleaseReason;
+
 use super::action::{Effect, Query};
 use super::stamps;
 use super::turn::{Flow, MIN_PAUSE, Milestone, NODE_WAIT, Turn, attempt, failed, pending};
@@ -68,7 +70,7 @@ pub(super) fn prepare(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> 
         let nodes = supply.outdated.join(", ");
         let message =
             format!("these nodes run an older sampan, and need `sampan bundle apply` themselves: {nodes}");
-        turn.warn("OutdatedNodes", message);
+        turn.warn(ReleaseReason::OutdatedNodes, message);
         return Ok(Report::Prepared(Naming::Tags, BTreeSet::new()));
     }
     pinned.extend(supply.taken.difference(&unchanged).cloned());

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use sampan_api::phases::ReleaseReason;
 use sampan_bundle::{Hook, HookEvent};
 use serde_json::Value;
 
@@ -147,7 +148,7 @@ pub(super) fn check(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> {
     if !version.undefined.is_empty() {
         let message =
             format!("these variables have no value, and are empty: {}", version.undefined.join(", "));
-        turn.warn("UndefinedVariables", message);
+        turn.warn(ReleaseReason::UndefinedVariables, message);
     }
     turn.memory.checked = Some(turn.at.instant);
     Ok(Report::Done)

@@ -1,6 +1,7 @@
 //! Whether an application has run here although its Release knows nothing of it: the Release was created again, Helm has
 //! installed the application, or the database was lost. Install hooks would then set up over its data.
 
+use sampan_api::phases::ReleaseReason;
 use sampan_volumes::directory::{self, Directory};
 use serde_json::Value;
 
@@ -37,7 +38,7 @@ pub(super) fn find_trace(turn: &mut Turn<'_>, version: &Version, found: &Found) 
     };
     if !version.hooks.is_empty() {
         let message = format!("The first release runs the hooks of an upgrade: it has found {what}");
-        turn.events.extend(PendingEvent::normal("AlreadyInstalled", message));
+        turn.events.extend(PendingEvent::normal(ReleaseReason::AlreadyInstalled, message));
     }
     Ok(trace)
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use sampan_api::phases::ReleaseReason;
 use sampan_bundle::HookEvent;
 use sampan_runs::Occasion;
 
@@ -61,7 +62,9 @@ pub(super) fn revert(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     turn.ensure(Effect::Revert(previous.clone(), next.snapshot.clone()))?;
     match attempt(jobs::treat(turn, next, &previous, Occasion::Rollback))? {
         Ok(()) => {}
-        Err(Report::Failed(why)) => turn.warn("ObjectSkipped", format!("failed to restore {why}")),
+        Err(Report::Failed(why)) => {
+            turn.warn(ReleaseReason::ObjectSkipped, format!("failed to restore {why}"))
+        }
         Err(report) => return Ok(report),
     }
     if claims.is_empty() {
@@ -94,7 +97,10 @@ pub(super) fn restore(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
         return pending("the failed version's replicas have not ended yet");
     }
     if let Some(why) = shortfall {
-        turn.warn("NotReady", format!("version {} is restored, but {why}", revision.bundle.version));
+        turn.warn(
+            ReleaseReason::NotReady,
+            format!("version {} is restored, but {why}", revision.bundle.version),
+        );
     }
     // They also run for workloads that are not ready, which may need them.
     if has_hooks(&previous, HookEvent::PostRollback) {
@@ -115,7 +121,11 @@ pub(super) fn end_with_hooks(turn: &mut Turn<'_>, next: &Update, progress: &Hook
 fn run_hooks(turn: &mut Turn<'_>, next: &Update, progress: &Hooks, previous: &Version) -> Flow<Report> {
     match attempt(hooks::run(turn, next, progress, previous))? {
         Err(Report::Failed(why)) => {
-            turn.remark(&next.revision, "HookFailed", format!("The rollback goes on, although {why}"));
+            turn.remark(
+                &next.revision,
+                ReleaseReason::HookFailed,
+                format!("The rollback goes on, although {why}"),
+            );
             Ok(Report::Done)
         }
         Ok(report) | Err(report) => Ok(report),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use sampan_api::phases::ReleaseReason;
 use sampan_kinds::window::Window;
 use sampan_manifests::Target;
 use sampan_runs::Runs;
@@ -56,7 +57,7 @@ pub(super) fn wait(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     }
     if let Some(holders) = holders {
         turn.warn(
-            "HoldExpired",
+            ReleaseReason::HoldExpired,
             format!("the update begins although it is held by {holders}: holdTimeout has passed"),
         );
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_api::phases::ReleaseReason;
 use sampan_kinds::window::Window;
 use sampan_manifests::Target;
 use sampan_runs::Runs;
@@ -235,11 +236,11 @@ impl<'a> Turn<'a> {
         self.pause = self.pause.min(pause);
     }
 
-    pub(super) fn warn(&mut self, reason: &'static str, message: String) {
+    pub(super) fn warn(&mut self, reason: ReleaseReason, message: String) {
         self.events.extend(PendingEvent::warning(reason, message));
     }
 
-    pub(super) fn remark(&mut self, about: &Revision, reason: &'static str, message: String) {
+    pub(super) fn remark(&mut self, about: &Revision, reason: ReleaseReason, message: String) {
         self.changes.push(Change::Remark(about.clone(), reason, message));
     }
 

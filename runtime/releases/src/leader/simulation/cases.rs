@@ -13,7 +13,7 @@ const SITE: Setup = Setup { is_site: true, copies_claims: false };
 /// A Release that runs this version.
 fn running(setup: Setup, edition: &Edition) -> Simulation {
     let mut simulation = Simulation::new(setup);
-    assert_eq!(simulation.install(edition).phase, "Ready");
+    assert_eq!(simulation.install(edition).phase.as_ref(), "Ready");
     simulation
 }
 
@@ -22,7 +22,7 @@ fn hooked(number: u64) -> Edition {
 }
 
 fn outcome(status: &Status) -> (&str, &str) {
-    (&status.phase, status.current.as_ref().map_or("", |current| &current.bundle.version))
+    (status.phase.as_ref(), status.current.as_ref().map_or("", |current| &current.bundle.version))
 }
 
 impl Simulation {
@@ -62,8 +62,8 @@ fn a_job_that_has_succeeded_does_not_run_again_whatever_becomes_of_its_object() 
         let mut simulation = running(SERVER, &first);
         assert_eq!(simulation.database.objects.contains_key("migrate"), !has_ttl);
         simulation.database.delete("migrate");
-        assert_eq!(simulation.settle().phase, "Ready");
-        assert_eq!(simulation.install(&first).phase, "Ready");
+        assert_eq!(simulation.settle().phase.as_ref(), "Ready");
+        assert_eq!(simulation.install(&first).phase.as_ref(), "Ready");
         assert_eq!(outcome(&simulation.install(&Edition { number: 2, ..first })), ("Ready", "2.0.0"));
         assert_eq!(simulation.starts("migrate to 1"), 1);
     }
@@ -93,11 +93,11 @@ fn a_failed_job_is_no_success_when_it_is_gone_and_the_next_update_runs_it() {
     for has_ttl in [false, true] {
         let broken = Edition { has_ttl, ..Edition::new(1).with(Defect::Migration) };
         let mut simulation = Simulation::new(SERVER);
-        assert_eq!(simulation.install(&broken).phase, "Failed");
+        assert_eq!(simulation.install(&broken).phase.as_ref(), "Failed");
         simulation.database.delete("migrate");
-        assert_eq!(simulation.settle().phase, "Failed");
+        assert_eq!(simulation.settle().phase.as_ref(), "Failed");
         assert_eq!(simulation.starts("migrate to 1"), 1);
-        assert_ne!(simulation.install(&Edition { number: 2, ..broken }).phase, "Ready");
+        assert_ne!(simulation.install(&Edition { number: 2, ..broken }).phase.as_ref(), "Ready");
         assert_eq!(simulation.starts("migrate to 1"), 2);
     }
 }
@@ -107,12 +107,12 @@ fn a_failed_job_runs_when_its_bundle_is_applied_again_and_counts_when_a_user_mak
     let broken = Edition::new(1).with(Defect::Migration);
     let mut simulation = Simulation::new(SERVER);
     simulation.install(&broken);
-    assert_eq!(simulation.install(&broken).phase, "Failed");
+    assert_eq!(simulation.install(&broken).phase.as_ref(), "Failed");
     assert_eq!(simulation.starts("migrate to 1"), 2);
 
     simulation.database.delete("migrate");
     simulation.apply(&Edition::new(1).render().objects[3]);
-    assert!(simulation.run_until(100, &|_, status| status.phase == "Ready"));
+    assert!(simulation.run_until(100, &|_, status| status.phase.as_ref() == "Ready"));
 }
 
 #[test]
@@ -154,11 +154,11 @@ fn a_first_release_that_is_late_gets_ready_by_its_one_run() {
     for is_applied_again in [false, true] {
         let mut simulation = Simulation::new(SERVER);
         simulation.offer(&slow);
-        assert!(simulation.run_until(40, &|_, status| status.phase == "Failed"));
+        assert!(simulation.run_until(40, &|_, status| status.phase.as_ref() == "Failed"));
         if is_applied_again {
             simulation.offer(&slow);
         }
-        assert!(simulation.run_until(100, &|_, status| status.phase == "Ready"));
+        assert!(simulation.run_until(100, &|_, status| status.phase.as_ref() == "Ready"));
         assert_eq!(simulation.starts("migrate to 1"), 1);
     }
 }
@@ -270,7 +270,7 @@ fn a_site_that_is_ahead_takes_a_newer_bundle_and_runs_only_what_is_new() {
     simulation.befall(Incident::Restore(0));
     simulation.newest = Some(hooked(1));
     simulation.run_for(60);
-    assert_eq!(simulation.status().phase, "Ahead");
+    assert_eq!(simulation.status().phase.as_ref(), "Ahead");
     assert_eq!(simulation.node.workload("web"), Some(&hooked(2).web()["spec"]));
 
     assert_eq!(outcome(&simulation.install(&Edition { number: 3, ..hooked(2) })), ("Ready", "3.0.0"));

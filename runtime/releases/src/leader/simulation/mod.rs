@@ -180,7 +180,11 @@ impl Simulation {
     /// The phase `Ready` means that the data has the work of the version's Job, and that the node has its pods.
     fn check_readiness(&self, status: &Status) {
         // No leader can know what a node has done since it was last asked.
-        if status.phase != "Ready" || !self.is_connected() || self.node.has_gone_back() || self.is_restored {
+        if status.phase.as_ref() != "Ready"
+            || !self.is_connected()
+            || self.node.has_gone_back()
+            || self.is_restored
+        {
             return;
         }
         let edition = &self.editions[&status.current.as_ref().unwrap().bundle.digest];
@@ -425,7 +429,7 @@ impl Simulation {
         self.check_readiness(&status);
         if self.node.has_gone_back() {
             // Only the node knows the version before, which a restore has taken from the database.
-            assert_eq!(status.phase, "Failed");
+            assert_eq!(status.phase.as_ref(), "Failed");
             return status;
         }
         let Some(current) = &status.current else { return status };
@@ -433,7 +437,7 @@ impl Simulation {
         assert_eq!(self.node.workload("web"), Some(&edition.web()["spec"]));
         let is_told =
             status.remarks.iter().flat_map(|it| &it.lines).any(|line| line.contains("keeps the data"));
-        let is_newest = Some(edition) == self.newest.as_ref() && status.phase == "Ready";
+        let is_newest = Some(edition) == self.newest.as_ref() && status.phase.as_ref() == "Ready";
         self.has_foreign_data = is_told || (self.has_foreign_data && !is_newest);
         if self.setup.copies_claims
             && !self.has_foreign_data

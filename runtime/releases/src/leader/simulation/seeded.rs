@@ -75,7 +75,7 @@ fn play(setup: Setup, seed: u64) {
     simulation.settle();
     let status =
         simulation.install(&Edition { schema: edition.schema + 1, defect: Defect::None, ..edition.clone() });
-    assert_eq!(status.phase, "Ready", "{}", status.message);
+    assert_eq!(status.phase.as_ref(), "Ready", "{}", status.message);
     assert_eq!(status.current.unwrap().bundle, edition.bundle());
 }
 

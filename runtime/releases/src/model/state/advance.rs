@@ -1,6 +1,7 @@
 //! How an update moves from stage to stage, and how it ends. Pure.
 
 use jiff::Timestamp;
+use sampan_api::phases::ReleaseReason;
 
 use super::{
     Failure, Hooks, Input, PeerWait, PendingEvent, Probation, Report, Revision, Round, Stage, Status, Step,
@@ -35,7 +36,7 @@ impl Status {
                 let is_first = next.held_since.is_none();
                 next.held_since = Some(next.held_since.map_or(now, |since| since.min(now)));
                 if is_first {
-                    return PendingEvent::normal("Held", format!("{name} waits: {message}"));
+                    return PendingEvent::normal(ReleaseReason::Held, format!("{name} waits: {message}"));
                 }
             }
             (_, Report::Failed(why)) => return self.fail(observed, why, now),
@@ -75,9 +76,9 @@ impl Status {
                 self.succeed(observed, now);
                 // An update also succeeds while a workload is not ready through no fault of the release.
                 return match &self.unready {
-                    None => PendingEvent::normal("Ready", format!("{name} is ready")),
+                    None => PendingEvent::normal(ReleaseReason::Ready, format!("{name} is ready")),
                     Some(why) => PendingEvent::warning(
-                        "NotReady",
+                        ReleaseReason::NotReady,
                         format!("{name} is installed, but not ready: {why}"),
                     ),
                 };
@@ -96,7 +97,7 @@ impl Status {
                 let to =
                     self.current.as_ref().map(|current| format!(" to version {}", current.bundle.version));
                 return PendingEvent::warning(
-                    "RolledBack",
+                    ReleaseReason::RolledBack,
                     format!("Rolled back {name}{}", to.unwrap_or_default()),
                 );
             }
@@ -129,9 +130,9 @@ impl Status {
             // Restarts from here on are not the running release's fault.
             probation.tally.pods = None;
         }
-        let mut events = PendingEvent::normal("Applying", format!("Applying {name}"));
+        let mut events = PendingEvent::normal(ReleaseReason::Applying, format!("Applying {name}"));
         for message in &switch.changed_secrets {
-            events.extend(self.remark(&revision, "SecretChanged", message.clone()));
+            events.extend(self.remark(&revision, ReleaseReason::SecretChanged, message.clone()));
         }
         events
     }
@@ -172,7 +173,7 @@ impl Status {
             self.rejected.insert(0, failure);
             self.rejected.truncate(MAX_FAILURES);
             self.next = None;
-            return PendingEvent::warning("Rejected", format!("Rejected {name}: {why}"));
+            return PendingEvent::warning(ReleaseReason::Rejected, format!("Rejected {name}: {why}"));
         }
         if update.step() > Step::Verifying {
             // The verdict is final; these steps are repeated until they are complete.
@@ -202,7 +203,7 @@ impl Status {
         } else if let Some(next) = &mut self.next {
             next.begin(Stage::PreRollback(None), now);
         }
-        PendingEvent::warning("Failed", format!("{name} failed: {why}"))
+        PendingEvent::warning(ReleaseReason::Failed, format!("{name} failed: {why}"))
     }
 
     /// Rejects an update until these objects exist.

@@ -2,6 +2,7 @@
 //!
 //! Such a site forgets what the database had, so its next update is a first release, with no older one to go back to.
 
+use sampan_api::phases::ReleaseReason;
 use serde::{Deserialize, Serialize};
 
 use super::{PendingEvent, Revision, Status, compare_versions};
@@ -54,7 +55,7 @@ impl Status {
             ..Self::default()
         };
         PendingEvent::warning(
-            "Ahead",
+            ReleaseReason::Ahead,
             format!("The site runs version {version}, which the restored database does not know"),
         )
     }

@@ -1,5 +1,6 @@
 //! The copies of claims that rollbacks put back, what they have replaced, and what an update tells its user. Pure.
 
+use sampan_api::phases::ReleaseReason;
 use serde::{Deserialize, Serialize};
 
 use super::{ClaimDirectory, DataCopy, PendingEvent, Revision, Status, Update};
@@ -67,7 +68,7 @@ impl Status {
         let message = format!(
             "The claim {claim} keeps the data of version {version}: {why}; 'sampan volume ls' lists the copies that are left"
         );
-        self.remark(&update.revision, "ClaimNotRolledBack", message)
+        self.remark(&update.revision, ReleaseReason::ClaimNotRolledBack, message)
     }
 
     /// Records that the rollback of an update has put back a copy, which lacks the work of the Jobs since.
@@ -90,14 +91,14 @@ impl Status {
         );
         self.kept_data.insert(0, KeptData { directory, version });
         self.kept_data.truncate(MAX_LISTED);
-        self.remark(failed, "ClaimRolledBack", message)
+        self.remark(failed, ReleaseReason::ClaimRolledBack, message)
     }
 
     /// Adds a sentence about the update to a revision; returns its event unless it is known.
     pub(crate) fn remark(
         &mut self,
         about: &Revision,
-        reason: &'static str,
+        reason: ReleaseReason,
         message: String,
     ) -> Vec<PendingEvent> {
         let digest = &about.bundle.digest;

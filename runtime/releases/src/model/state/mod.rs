@@ -26,6 +26,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_api::phases::{ReleasePhase, ReleaseReason};
 use sampan_bundle::HookEvent;
 use sampan_manifests::Target;
 use sampan_runs::Runs;
@@ -131,7 +132,7 @@ pub(crate) struct Status {
     pub(crate) configured: bool,
     pub(crate) observed_generation: i64,
     /// These three are derived from the rest.
-    pub(crate) phase: String,
+    pub(crate) phase: ReleasePhase,
     pub(crate) message: String,
     pub(crate) conditions: Vec<Value>,
 }
@@ -218,16 +219,16 @@ pub(crate) enum Progress {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PendingEvent {
     pub(crate) is_warning: bool,
-    pub(crate) reason: &'static str,
+    pub(crate) reason: ReleaseReason,
     pub(crate) message: String,
 }
 
 impl PendingEvent {
-    pub(crate) fn normal(reason: &'static str, message: String) -> Vec<Self> {
+    pub(crate) fn normal(reason: ReleaseReason, message: String) -> Vec<Self> {
         vec![Self { is_warning: false, reason, message }]
     }
 
-    pub(crate) fn warning(reason: &'static str, message: String) -> Vec<Self> {
+    pub(crate) fn warning(reason: ReleaseReason, message: String) -> Vec<Self> {
         vec![Self { is_warning: true, reason, message }]
     }
 }
@@ -372,7 +373,7 @@ impl Status {
         let stage = if self.next.is_some() { Stage::Cleaning } else { Stage::Preparing };
         self.next = revision.map(|revision| Update::new(revision, stage, now));
         let begun = self.next.as_ref().map(|next| format!("Preparing {}", self.describe(&next.revision)));
-        begun.map(|message| PendingEvent::normal("Preparing", message)).unwrap_or_default()
+        begun.map(|message| PendingEvent::normal(ReleaseReason::Preparing, message)).unwrap_or_default()
     }
 
     /// Whether an update waits for a peer although another revision is `wanted`, or none, as when a change of the variables
@@ -399,7 +400,7 @@ impl Status {
             next.begin(Stage::PreRollback(None), now);
         }
         PendingEvent::normal(
-            "Abandoned",
+            ReleaseReason::Abandoned,
             format!("Abandoned {name}, which waited for a peer and is no longer wanted"),
         )
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_api::phases::ReleaseReason;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -206,10 +207,13 @@ impl Status {
         let was_ready = std::mem::replace(&mut self.unready, unready).is_none();
         let version = self.current.as_ref().map_or("", |current| &current.bundle.version);
         match &self.unready {
-            Some(why) if was_ready => {
-                PendingEvent::warning("NotReady", format!("version {version} is not ready: {why}"))
+            Some(why) if was_ready => PendingEvent::warning(
+                ReleaseReason::NotReady,
+                format!("version {version} is not ready: {why}"),
+            ),
+            None if !was_ready => {
+                PendingEvent::normal(ReleaseReason::Ready, format!("version {version} is ready again"))
             }
-            None if !was_ready => PendingEvent::normal("Ready", format!("version {version} is ready again")),
             _ => Vec::new(),
         }
     }

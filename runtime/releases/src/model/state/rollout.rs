@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use sampan_api::phases::{ReleasePhase, ReleaseReason};
 use sampan_rollout::waves::{Verdict, Waves};
 use serde::{Deserialize, Serialize};
 
@@ -69,11 +70,12 @@ pub(crate) struct SiteCounts {
 }
 
 impl Rollout {
-    pub(super) const STOPPED: &str = "Stopped";
-
     /// The phase and the message while no revision is in the waves.
-    pub(super) fn phase_at_rest(&self) -> (&'static str, String) {
-        (if self.sites.not_ready > 0 { "NotReady" } else { "Ready" }, self.message.clone())
+    pub(super) fn phase_at_rest(&self) -> (ReleasePhase, String) {
+        (
+            if self.sites.not_ready > 0 { ReleasePhase::NotReady } else { ReleasePhase::Ready },
+            self.message.clone(),
+        )
     }
 
     /// What has become of the good revision at the sites.
@@ -98,14 +100,17 @@ impl Rollout {
 
 impl Status {
     /// The phase and the message of a revision that is in the waves, or of a spec that cannot be used.
-    pub(super) fn rollout_in_progress(&self) -> Option<(&'static str, &str)> {
+    pub(super) fn rollout_in_progress(&self) -> Option<(ReleasePhase, &str)> {
         let rollout = self.rollout.as_ref()?;
         if let Some(invalid) = &rollout.invalid {
-            return Some((Rollout::STOPPED, invalid));
+            return Some((ReleasePhase::Stopped, invalid));
         }
         // The waves of a revision that is applied again have the old message for a moment, which is still true.
         self.next.as_ref().filter(|next| rollout.is_for(&next.revision))?;
-        Some((if rollout.is_stopped { Rollout::STOPPED } else { "RollingOut" }, &rollout.message))
+        Some((
+            if rollout.is_stopped { ReleasePhase::Stopped } else { ReleasePhase::RollingOut },
+            &rollout.message,
+        ))
     }
 
     /// The revision that all sites are to get in the end.
@@ -186,7 +191,7 @@ impl Status {
         self.make_current(revision);
         let version = &revision.bundle.version;
         PendingEvent::normal(
-            "Ready",
+            ReleaseReason::Ready,
             format!("version {version} is good: it runs at enough sites, although it was replaced"),
         )
     }
@@ -211,9 +216,12 @@ impl Status {
                 self.next = None;
                 let message = format!("version {version} has passed all waves");
                 if is_ready {
-                    PendingEvent::normal("Ready", message)
+                    PendingEvent::normal(ReleaseReason::Ready, message)
                 } else {
-                    PendingEvent::warning("NotReady", format!("{message}, but not all sites are ready"))
+                    PendingEvent::warning(
+                        ReleaseReason::NotReady,
+                        format!("{message}, but not all sites are ready"),
+                    )
                 }
             }
             Verdict::Stopped(why) if !was_stopped => {
@@ -222,11 +230,12 @@ impl Status {
                     self.available.get_or_insert_with(|| target.bundle.clone());
                     self.next = Some(Update::new(target.clone(), Stage::Preparing, now));
                 }
-                PendingEvent::warning("Stopped", format!("Stopped version {version} in {why}"))
+                PendingEvent::warning(ReleaseReason::Stopped, format!("Stopped version {version} in {why}"))
             }
-            _ if was_stopped && !rollout.is_stopped => {
-                PendingEvent::normal("Resumed", format!("The rollout of version {version} goes on"))
-            }
+            _ if was_stopped && !rollout.is_stopped => PendingEvent::normal(
+                ReleaseReason::Resumed,
+                format!("The rollout of version {version} goes on"),
+            ),
             _ => Vec::new(),
         }
     }

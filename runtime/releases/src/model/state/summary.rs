@@ -1,6 +1,7 @@
 //! What a status tells its readers: the phase, a message, the condition `Ready`, and the fate of one bundle.
 
 use jiff::Timestamp;
+use sampan_api::phases::ReleasePhase;
 use serde_json::{Value, json};
 
 use super::{Failure, Progress, Rollout, SourceErrorCause, Status, Step, Update};
@@ -11,11 +12,11 @@ impl Status {
         (self.phase, self.message) = self.phase_and_message();
         if let Some(ahead) = self.rollout.as_ref().and_then(|rollout| rollout.ahead_message.as_ref()) {
             self.message = format!("{}; {ahead}", self.message);
-            if self.phase == "Ready" {
-                "Ahead".clone_into(&mut self.phase);
+            if self.phase == ReleasePhase::Ready {
+                self.phase = ReleasePhase::Ahead;
             }
         }
-        let status = if self.phase == "Ready" { "True" } else { "False" };
+        let status = if self.phase == ReleasePhase::Ready { "True" } else { "False" };
         let before = self.conditions.first().filter(|before| before.get("status") == Some(&json!(status)));
         let since = before.and_then(|before| before.get("lastTransitionTime")).cloned();
         self.conditions = vec![json!({
@@ -28,18 +29,18 @@ impl Status {
         })];
     }
 
-    fn phase_and_message(&self) -> (String, String) {
+    fn phase_and_message(&self) -> (ReleasePhase, String) {
         if let Some((phase, message)) = self.rollout_in_progress() {
             let source = self.source_error.as_ref().map(|error| format!("; {error}"));
-            return (phase.to_owned(), format!("{message}{}", source.unwrap_or_default()));
+            return (phase, format!("{message}{}", source.unwrap_or_default()));
         }
         let failure = self.failed.first().filter(|_| self.last_update_failed);
         let failed =
             failure.map(|failure| format!("version {} failed: {}", failure.version, failure.message));
         if let Some(next) = &self.next {
             return match failed {
-                Some(failed) if self.is_overdue() => ("Failed".to_owned(), failed),
-                Some(failed) if next.step() >= Step::RollingBack => ("RollingBack".to_owned(), failed),
+                Some(failed) if self.is_overdue() => (ReleasePhase::Failed, failed),
+                Some(failed) if next.step() >= Step::RollingBack => (ReleasePhase::RollingBack, failed),
                 _ => {
                     // An update may wait for days, and must not hide what happens to the running release meanwhile.
                     let unready =
@@ -47,7 +48,7 @@ impl Status {
                     let news = failed.into_iter().chain(unready).filter(|_| next.step() == Step::Waiting);
                     let parts =
                         [next.message.clone()].into_iter().chain(news).filter(|part| !part.is_empty());
-                    (format!("{:?}", next.step()), Vec::from_iter(parts).join("; "))
+                    (next.step().phase(), Vec::from_iter(parts).join("; "))
                 }
             };
         }
@@ -59,37 +60,50 @@ impl Status {
         // The URL usually still has the bundle that failed.
         let source = self.source_error.clone().filter(|_| failed.is_none() || !self.is_source_failed());
         let has_stayed = |current| failure.is_some_and(|failure| failure.concerns(current));
-        let rolled_back = if self.current.as_ref().is_none_or(has_stayed) { "Failed" } else { "RolledBack" };
+        let rolled_back = if self.current.as_ref().is_none_or(has_stayed) {
+            ReleasePhase::Failed
+        } else {
+            ReleasePhase::RolledBack
+        };
         let troubles = [
-            ("Fetching", self.fetching.as_ref().map(|version| format!("downloading version {version}"))),
-            ("VariablesError", self.variables_error.clone()),
-            ("Rejected", rejected),
-            ("SourceError", source),
+            (
+                ReleasePhase::Fetching,
+                self.fetching.as_ref().map(|version| format!("downloading version {version}")),
+            ),
+            (ReleasePhase::VariablesError, self.variables_error.clone()),
+            (ReleasePhase::Rejected, rejected),
+            (ReleasePhase::SourceError, source),
             (rolled_back, failed),
         ];
         let trouble = troubles.into_iter().find_map(|(phase, message)| Some((phase, message?)));
         let available =
             self.available.as_ref().map(|available| format!("version {} is available", available.version));
-        let trouble = trouble.or(available.map(|message| ("Pending", message)));
+        let trouble = trouble.or(available.map(|message| (ReleasePhase::Pending, message)));
         let running = self.current.as_ref().map(|current| match &self.unready {
-            Some(why) => ("NotReady", format!("version {} is not ready: {why}", current.bundle.version)),
-            None => ("Ready", format!("version {} is ready", current.bundle.version)),
+            Some(why) => {
+                (ReleasePhase::NotReady, format!("version {} is not ready: {why}", current.bundle.version))
+            }
+            None => (ReleasePhase::Ready, format!("version {} is ready", current.bundle.version)),
         });
         let running = running.map(|own| self.rollout.as_ref().map_or(own, Rollout::phase_at_rest));
         let ahead = self.ahead.as_ref().map(|ahead| {
             (
-                "Ahead",
+                ReleasePhase::Ahead,
                 format!("the site has had version {} since the backup, and gets no older one", ahead.version),
             )
         });
         let (phase, message) = match (trouble, running.or(ahead)) {
-            (Some((phase, trouble)), Some(("NotReady", unready))) => (phase, format!("{trouble}; {unready}")),
+            (Some((phase, trouble)), Some((ReleasePhase::NotReady, unready))) => {
+                (phase, format!("{trouble}; {unready}"))
+            }
             (Some(state), _) | (None, Some(state)) => state,
-            (None, None) if self.site.is_some() => ("Pending", "nothing is installed yet".to_owned()),
-            (None, None) => ("Pending", "there is no bundle yet".to_owned()),
+            (None, None) if self.site.is_some() => {
+                (ReleasePhase::Pending, "nothing is installed yet".to_owned())
+            }
+            (None, None) => (ReleasePhase::Pending, "there is no bundle yet".to_owned()),
         };
         let note = self.source_change.as_ref().or(self.restriction.as_ref()).map(|note| format!("; {note}"));
-        (phase.to_owned(), message + &note.unwrap_or_default())
+        (phase, message + &note.unwrap_or_default())
     }
 
     /// Whether the URL's error is only that it has the release that failed last.
@@ -121,7 +135,7 @@ impl Status {
         let is_running = is_current && (is_next || !self.has_switched());
         let failed = self.failed.iter().filter(|failure| failure.variables.is_none());
         let under_way = || Progress::Pending(format!("{}: {}", self.phase, self.message));
-        if let Some((Rollout::STOPPED, why)) = self.rollout_in_progress().filter(|_| is_next) {
+        if let Some((ReleasePhase::Stopped, why)) = self.rollout_in_progress().filter(|_| is_next) {
             Progress::Failed(why.to_owned())
         } else if is_next && self.next.as_ref().is_some_and(Update::is_late) {
             Progress::Unready(self.next.as_ref().map(|next| next.message.clone()).unwrap_or_default())

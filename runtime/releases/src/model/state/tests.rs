@@ -40,7 +40,7 @@ fn run(status: &mut Status, variables: &str, fails_at: Option<Step>) -> (Vec<Ste
         status.summarize(NOW);
         *status = serde_json::from_str(&serde_json::to_string(status).unwrap()).unwrap();
         let Some(next) = status.next.clone().filter(|_| fails_at.is_none() || !status.is_overdue()) else {
-            return (steps, events.iter().map(|notice| notice.reason).collect());
+            return (steps, events.iter().map(|notice| <&str>::from(notice.reason)).collect());
         };
         let report = match next.step() {
             Step::Preparing if next.stage == Stage::Cleaning => Report::Done,
@@ -77,7 +77,7 @@ fn an_update_switches_after_all_checks_and_prunes_last() {
     let (steps, events) = run(&mut status, "", None);
     assert_eq!(steps, [Preparing, Checking, Waiting, Applying, Verifying, Pruning]);
     assert_eq!(events, ["Preparing", "Applying", "Ready"]);
-    assert_eq!((version(&status), status.phase.as_str()), (Some("2"), "Ready"));
+    assert_eq!((version(&status), status.phase.as_ref()), (Some("2"), "Ready"));
     assert_eq!(status.previous, Some(bundle("1", Origin::Url)));
     assert_eq!(status.progress("digest of 2"), Progress::Ready);
 }
@@ -89,7 +89,7 @@ fn an_update_that_leaves_a_workload_broken_ends_with_a_warning() {
     offer(&mut status, "2").unwrap();
     let (_, events) = run(&mut status, "", None);
     assert_eq!(events, ["Preparing", "Applying", "NotReady"]);
-    assert_eq!((version(&status), status.phase.as_str()), (Some("2"), "NotReady"));
+    assert_eq!((version(&status), status.phase.as_ref()), (Some("2"), "NotReady"));
 }
 
 #[test]
@@ -110,10 +110,10 @@ fn a_release_that_fails_after_the_switch_is_rolled_back_and_not_tried_again() {
         ] {
             (status.source_error, status.source_error_cause) = (Some(message), cause);
             status.summarize(NOW);
-            assert_eq!(status.phase, phase, "{status:?}");
+            assert_eq!(status.phase.as_ref(), phase, "{status:?}");
         }
         assert!(run(&mut status, "", None).0.is_empty());
-        assert_eq!((version(&status), status.phase.as_str()), (Some("1"), "RolledBack"));
+        assert_eq!((version(&status), status.phase.as_ref()), (Some("1"), "RolledBack"));
         assert_eq!(status.progress("digest of 2"), Progress::Failed("it broke".into()));
         assert!(status.offer(bundle("2", Origin::Url), Permission::AnyVersion).is_err());
         // Other variables go to the release that runs.
@@ -131,7 +131,7 @@ fn a_rejected_release_touches_nothing_and_is_checked_again_later() {
     offer(&mut status, "2").unwrap();
     let (steps, events) = run(&mut status, "", Some(Step::Checking));
     assert_eq!((steps, events), (vec![Step::Preparing, Step::Checking], vec!["Preparing", "Rejected"]));
-    assert_eq!((version(&status), status.phase.as_str()), (Some("1"), "Rejected"));
+    assert_eq!((version(&status), status.phase.as_ref()), (Some("1"), "Rejected"));
     for (desired, now) in [
         (desired("other"), NOW),
         (desired(""), NOW + REJECTION_TTL),
@@ -147,9 +147,9 @@ fn a_rejected_release_touches_nothing_and_is_checked_again_later() {
 fn a_rejection_of_variables_ends_when_they_are_changed_back() {
     let mut status = running("1");
     run(&mut status, "bad", Some(Step::Checking));
-    assert_eq!(status.phase, "Rejected");
+    assert_eq!(status.phase.as_ref(), "Rejected");
     assert!(run(&mut status, "", None).0.is_empty());
-    assert_eq!(status.phase, "Ready");
+    assert_eq!(status.phase.as_ref(), "Ready");
 }
 
 #[test]
@@ -158,16 +158,16 @@ fn a_first_release_that_is_late_stays_until_it_is_ready_or_replaced() {
     offer(&mut status, "1").unwrap();
     let (steps, _) = run(&mut status, "", Some(Step::Verifying));
     assert_eq!(steps.last(), Some(&Step::Verifying));
-    assert_eq!((version(&status), status.phase.as_str()), (Some("1"), "Failed"));
+    assert_eq!((version(&status), status.phase.as_ref()), (Some("1"), "Failed"));
     let next = status.next.clone().unwrap();
     assert_eq!(status.advance(&next, &Report::Failed("still".into()), NOW), []);
 
     let mut replaced = status.clone();
     offer(&mut replaced, "2").unwrap();
     run(&mut replaced, "", None);
-    assert_eq!((version(&replaced), replaced.phase.as_str()), (Some("2"), "Ready"));
+    assert_eq!((version(&replaced), replaced.phase.as_ref()), (Some("2"), "Ready"));
     run(&mut status, "", None);
-    assert_eq!((status.phase.as_str(), status.failed.len()), ("Ready", 0));
+    assert_eq!((status.phase.as_ref(), status.failed.len()), ("Ready", 0));
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn a_first_release_that_cannot_be_applied_whole_is_removed() {
     let mut status = Status::default();
     offer(&mut status, "1").unwrap();
     assert!(run(&mut status, "", Some(Step::Applying)).0.contains(&Step::RollingBack));
-    assert_eq!((version(&status), status.phase.as_str()), (None, "Failed"));
+    assert_eq!((version(&status), status.phase.as_ref()), (None, "Failed"));
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn bad_variables_fail_alone() {
     assert!(run(&mut status, "bad", None).0.is_empty());
     run(&mut status, "good", None);
     assert_eq!(
-        (status.current.as_ref().unwrap().variables.as_str(), status.phase.as_str()),
+        (status.current.as_ref().unwrap().variables.as_str(), status.phase.as_ref()),
         ("good", "Ready")
     );
     assert_eq!(status.progress("digest of 1"), Progress::Ready);
@@ -252,7 +252,7 @@ fn an_adopted_bundle_is_applied_as_it_is_and_never_removed() {
     assert!(!status.adopt(bundle("other", Origin::File), NOW));
     assert_eq!(run(&mut status.clone(), "", Some(Step::Verifying)).0, [Step::Applying, Step::Verifying]);
     run(&mut status, "", None);
-    assert_eq!((status.current.unwrap().naming, status.phase.as_str()), (Naming::Tags, "Ready"));
+    assert_eq!((status.current.unwrap().naming, status.phase.as_ref()), (Naming::Tags, "Ready"));
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn hooks_run_before_the_objects_and_after_readiness_and_their_failure_is_the_rel
         match name {
             "upgrade" => assert_eq!(after, Some((Step::RollingBack, None))),
             _ => {
-                assert_eq!((after, version(&status), &*status.phase), (None, Some("2"), "Failed"))
+                assert_eq!((after, version(&status), status.phase.as_ref()), (None, Some("2"), "Failed"))
             }
         }
     }
@@ -377,7 +377,7 @@ fn rolled_back_at(sample: impl Fn(u64) -> Sample) -> Option<u64> {
     assert_eq!(status.probation, None);
     if at.is_some() {
         assert_eq!(run(&mut status, "", None).0, [Step::RollingBack, Step::Restoring]);
-        assert_eq!((version(&status), status.phase.as_str()), (Some("1"), "RolledBack"));
+        assert_eq!((version(&status), status.phase.as_ref()), (Some("1"), "RolledBack"));
         assert!(offer(&mut status, "2").is_err());
     }
     at
@@ -420,7 +420,10 @@ fn the_condition_follows_the_workloads_of_the_running_release() {
     ] {
         let events = status.follow_readiness(unready.map(str::to_owned));
         status.summarize(NOW);
-        assert_eq!((events.first().map(|notice| notice.reason), status.phase.as_str()), (reason, phase));
+        assert_eq!(
+            (events.first().map(|notice| <&str>::from(notice.reason)), status.phase.as_ref()),
+            (reason, phase)
+        );
         assert_eq!(status.conditions[0]["status"], condition);
         assert!(status.message.ends_with(unready.unwrap_or("is ready")));
         assert_eq!(status.progress("digest of 1") == Progress::Ready, unready.is_none());

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use sampan_api::phases::ReleasePhase;
 use sampan_bundle::HookEvent;
 use sampan_runs::Runs;
 use serde::{Deserialize, Serialize};
@@ -267,6 +268,21 @@ impl Update {
         self.since = now;
         self.message = String::new();
         self.clock = Clock::default();
+    }
+}
+
+impl Step {
+    pub(crate) fn phase(self) -> ReleasePhase {
+        match self {
+            Self::Preparing => ReleasePhase::Preparing,
+            Self::Checking => ReleasePhase::Checking,
+            Self::Waiting => ReleasePhase::Waiting,
+            Self::Applying => ReleasePhase::Applying,
+            Self::Verifying => ReleasePhase::Verifying,
+            Self::Pruning => ReleasePhase::Pruning,
+            Self::RollingBack => ReleasePhase::RollingBack,
+            Self::Restoring => ReleasePhase::Restoring,
+        }
     }
 }
 

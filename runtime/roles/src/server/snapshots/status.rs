@@ -3,14 +3,13 @@
 use std::path::PathBuf;
 
 use jiff::Timestamp;
+use sampan_api::phases::SnapshotReason;
 use sampan_api::time::format_seconds;
 use sampan_backup::{BackupError, Outcome, Stored};
 use serde::{Deserialize, Serialize};
 
 /// The most characters of a message.
 const MAX_MESSAGE: usize = 1000;
-/// The reason of a sound snapshot.
-const SAVED: &str = "Saved";
 
 /// The fields are described in the kind's definition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +49,7 @@ struct Failure {
 struct Condition {
     r#type: String,
     status: String,
-    reason: String,
+    reason: SnapshotReason,
     message: String,
     last_transition_time: String,
 }
@@ -59,7 +58,7 @@ struct Condition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Attempt {
     pub(super) begun: Timestamp,
-    pub(super) reason: &'static str,
+    pub(super) reason: SnapshotReason,
     /// The file's name if it is sound, and else what is wrong.
     pub(super) message: String,
 }
@@ -67,13 +66,13 @@ pub(super) struct Attempt {
 impl Attempt {
     pub(super) fn new(begun: Timestamp, outcome: Outcome) -> Self {
         let (reason, message) = match outcome {
-            Outcome::Saved { name, flaws } if flaws.is_empty() => (SAVED, name),
-            Outcome::Saved { flaws, .. } => ("Incomplete", flaws.join("; ")),
+            Outcome::Saved { name, flaws } if flaws.is_empty() => (SnapshotReason::Saved, name),
+            Outcome::Saved { flaws, .. } => (SnapshotReason::Incomplete, flaws.join("; ")),
             Outcome::Failed(error) => {
                 let reason = match error {
-                    BackupError::NotMounted { .. } => "NotMounted",
-                    BackupError::NoSpace { .. } => "NoSpace",
-                    _ => "Failed",
+                    BackupError::NotMounted { .. } => SnapshotReason::NotMounted,
+                    BackupError::NoSpace { .. } => SnapshotReason::NoSpace,
+                    _ => SnapshotReason::Failed,
                 };
                 (reason, sampan_util::error::chain(&error))
             }
@@ -84,8 +83,8 @@ impl Attempt {
     /// The reason of its warning event, if it gets one.
     pub(super) fn event(&self) -> Option<&'static str> {
         match self.reason {
-            SAVED => None,
-            "Incomplete" => Some("SnapshotIncomplete"),
+            SnapshotReason::Saved => None,
+            SnapshotReason::Incomplete => Some("SnapshotIncomplete"),
             _ => Some("SnapshotFailed"),
         }
     }
@@ -110,7 +109,7 @@ impl Status {
     pub(super) fn record_attempt(&mut self, attempt: &Attempt) {
         let time = format_seconds(attempt.begun);
         let message = attempt.message.clone();
-        let is_sound = attempt.reason == SAVED;
+        let is_sound = attempt.reason == SnapshotReason::Saved;
         if is_sound {
             self.last_sound = Some(Sound { name: message.clone(), time: time.clone() });
         } else {
@@ -121,7 +120,7 @@ impl Status {
         self.conditions = vec![Condition {
             r#type: "Ready".to_owned(),
             status,
-            reason: attempt.reason.to_owned(),
+            reason: attempt.reason,
             message,
             last_transition_time: same.map_or(time, |same| same.last_transition_time),
         }];
@@ -135,12 +134,15 @@ impl Status {
         let newest = files.iter().find(|file| is_ours(file) && file.is_sound());
         self.last_sound = newest
             .map(|file| Sound { name: file.listed.name.clone(), time: format_seconds(file.listed.time) });
-        let Some(ready) = self.conditions.first_mut().filter(|ready| ready.reason == SAVED) else { return };
+        let Some(ready) = self.conditions.first_mut().filter(|ready| ready.reason == SnapshotReason::Saved)
+        else {
+            return;
+        };
         match &self.last_sound {
             Some(sound) => ready.message.clone_from(&sound.name),
             None => {
                 "False".clone_into(&mut ready.status);
-                "Missing".clone_into(&mut ready.reason);
+                ready.reason = SnapshotReason::Missing;
                 "its file is not there any more".clone_into(&mut ready.message);
                 ready.last_transition_time = format_seconds(now);
             }
