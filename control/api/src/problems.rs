@@ -6,5 +6,10 @@ pub const PROBLEM: &str = "sampan.dev/Problem";
 pub const INVALID_SETTINGS: &str = "sampan.dev/InvalidSettings";
 /// The pod is not ready, and each container that is not reports a peer that is away.
 pub const WAITING_FOR_PEER: &str = "sampan.dev/WaitingForPeer";
-/// All three.
-pub const CONDITIONS: [&str; 3] = [PROBLEM, INVALID_SETTINGS, WAITING_FOR_PEER];
+/// One of these problems has the reason [`FAILING_CALLS_REASON`], and no peer is away.
+pub const CALLS_FAILING: &str = "sampan.dev/CallsFailing";
+/// All four.
+pub const CONDITIONS: [&str; 4] = [PROBLEM, INVALID_SETTINGS, WAITING_FOR_PEER, CALLS_FAILING];
+
+/// The reason of the problem of a container whose requests, messages or scheduled calls keep failing.
+pub const FAILING_CALLS_REASON: &str = "CallsFailing";

@@ -65,7 +65,9 @@ fn a_pod_speaks_for_its_workload_and_a_node_for_its_pods() {
     let offline = || node("a", "graz", &[("Ready", "Unknown")]);
     let mut own = Machine::own("a");
     own.report(Trouble::DataRepaired, "a file");
-    let table: [(Vec<Value>, &[&str]); 8] = [
+    let failing = [("Ready", "True"), ("sampan.dev/Problem", "True"), ("sampan.dev/CallsFailing", "True")];
+    let table: [(Vec<Value>, &[&str]); 9] = [
+        (vec![pod("web", "Running", &failing)], &["NotReady CallsFailing web"]),
         (vec![deployment()], &["NotReady WorkloadNotReady web"]),
         (vec![deployment(), starting()], &["NotReady PodNotReady web-abc-1"]),
         (vec![deployment(), starting(), offline()], &["NotReady NodeOffline a@graz"]),

@@ -18,7 +18,10 @@ mod verdict;
 mod workload;
 
 pub use object::{node_readiness, readiness};
-pub use pod::{INTERRUPTED, has_invalid_settings, pod_readiness, problem, restarts, runtime_readiness};
+pub use pod::{
+    INTERRUPTED, has_failing_calls, has_invalid_settings, has_own_problem, pod_readiness, problem, restarts,
+    runtime_readiness,
+};
 pub use service::PartState;
 pub use template::{newest_hash, replica_set_name, template_hash};
 pub use verdict::{Readiness, SETTLE};

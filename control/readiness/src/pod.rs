@@ -1,6 +1,6 @@
 //! The readiness of a pod, and what is wrong with its containers.
 
-use sampan_api::problems::{INVALID_SETTINGS, PROBLEM};
+use sampan_api::problems::{CALLS_FAILING, INVALID_SETTINGS, PROBLEM};
 use serde_json::Value;
 
 use crate::Readiness::{self, Failed, InProgress, Ready};
@@ -33,7 +33,7 @@ pub fn pod_readiness(pod: &Value) -> Readiness {
     let verdict = runtime_readiness(pod);
     let Some(problem) = problem(pod) else { return verdict };
     match verdict {
-        Ready | InProgress(_) if has_invalid_settings(pod) && !is_deleted(pod) => Failed(problem),
+        Ready | InProgress(_) if has_own_problem(pod) && !is_deleted(pod) => Failed(problem),
         InProgress(cause) => InProgress(format!("{cause}: {problem}")),
         verdict => verdict,
     }
@@ -51,6 +51,16 @@ pub fn problem(pod: &Value) -> Option<String> {
 /// Whether one of the problems that a pod's programs report is with its own settings.
 pub fn has_invalid_settings(pod: &Value) -> bool {
     is(pod, INVALID_SETTINGS) && problem(pod).is_some()
+}
+
+/// Whether a pod's requests, messages or scheduled calls keep failing, although no peer is away.
+pub fn has_failing_calls(pod: &Value) -> bool {
+    is(pod, CALLS_FAILING) && problem(pod).is_some()
+}
+
+/// Whether a pod has a problem by which it has failed, whatever its condition `Ready` says.
+pub fn has_own_problem(pod: &Value) -> bool {
+    has_invalid_settings(pod) || has_failing_calls(pod)
 }
 
 /// The readiness of a pod without regard to the problems that its programs report. It tells whether the node does its

@@ -6,7 +6,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use sampan_api::cron::{ScheduleError, SecondsSchedule};
 
-use crate::trigger::{Callee, Input};
+use crate::container::failures::CallKind;
+use crate::trigger::{Callee, Input, Outcome};
 
 /// The longest sleep: timers do not notice that the clock is set, as it is after the start of a machine without one.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
@@ -40,13 +41,19 @@ pub(crate) fn parse(expression: &str) -> Result<SecondsSchedule, CronError> {
 
 /// Follows the schedule until the container is asked to stop.
 pub(crate) async fn run(callee: Arc<Callee>, schedule: SecondsSchedule) {
-    let stop = &callee.component.container.stop;
+    let container = &callee.component.container;
+    let stop = &container.stop;
     let mut due = None;
     while !stop.is_cancelled() {
         let now = Timestamp::now();
         match step(&schedule, due.take(), now) {
             Step::Call => {
-                Box::pin(callee.call(Input::Cron(now.as_second().try_into().unwrap_or(0)))).await;
+                let input = Input::Cron(now.as_second().try_into().unwrap_or(0));
+                match Box::pin(callee.call(input)).await {
+                    Outcome::Handled => container.record_success(CallKind::Schedule),
+                    Outcome::Failed => container.record_failure(CallKind::Schedule),
+                    Outcome::Rejected | Outcome::NoRoom => {}
+                }
             }
             Step::Sleep(pause, until) => {
                 due = Some(until);

@@ -114,7 +114,7 @@ fn holds(pod: &CachedPod, kind: &str) -> bool {
 /// The order in which pods are read, so that mere warnings do not hide a failure.
 fn rank(pod: &CachedPod) -> u8 {
     let is_run = pod.owner_references().iter().any(|owner| owner.kind == "Job");
-    if holds(pod, problems::INVALID_SETTINGS) {
+    if holds(pod, problems::INVALID_SETTINGS) || holds(pod, problems::CALLS_FAILING) {
         0
     } else if phase(pod) == "Failed" {
         3

@@ -1,8 +1,8 @@
 //! Pods and their workloads, by the verdicts of `sampan_readiness`.
 
 use jiff::SignedDuration;
-use sampan_api::problems::{self as conditions, PROBLEM};
-use sampan_readiness::{Readiness, has_invalid_settings, pod_readiness, readiness};
+use sampan_api::problems::{self as conditions, FAILING_CALLS_REASON, PROBLEM};
+use sampan_readiness::{Readiness, has_failing_calls, has_invalid_settings, pod_readiness, readiness};
 use serde_json::Value;
 
 use super::fields::{
@@ -35,7 +35,9 @@ pub(crate) fn pod(inspection: &mut Inspection, pod: &Value) {
         _ => format!("{describe} and its log tell more"),
     };
     let since = match reason {
-        "InvalidSettings" | "PodProblem" => condition(pod, PROBLEM).and_then(transition),
+        "InvalidSettings" | "PodProblem" | FAILING_CALLS_REASON => {
+            condition(pod, PROBLEM).and_then(transition)
+        }
         _ => condition_with(pod, "Ready", "False").and_then(transition),
     };
     if reason != "PodProblem" {
@@ -62,6 +64,9 @@ fn judge(inspection: &mut Inspection, pod: &Value) -> Option<(Severity, &'static
         }
         Readiness::Failed(cause) if has_invalid_settings(pod) => {
             return Some((Failed, "InvalidSettings", cause));
+        }
+        Readiness::Failed(cause) if has_failing_calls(pod) => {
+            return Some((NotReady, FAILING_CALLS_REASON, cause));
         }
         // The last container of a run has ended, and the phase follows.
         Readiness::Failed(_) if is_run && has_exited(pod) => return None,

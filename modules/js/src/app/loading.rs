@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use log::{info, warn};
 
+use super::failures::Failures;
 use super::{App, unix_time};
 use crate::engine::Plain;
 use crate::exports::Exports;
@@ -118,6 +119,7 @@ impl App {
             .map(|(expression, schedule)| schedule.due(earlier(expression), time))
             .collect();
         self.exports = exports;
+        self.failures = Failures::default();
         if self.volume.is_some() || !self.exports.filters.is_empty() {
             self.declare_data();
         }

@@ -1,6 +1,7 @@
 //! The event loop. A turn starts the calls that are due, carries out what the scripts ask for, stores all their messages
 //! with one sync, ends the finished calls, reports problems and readiness, and waits.
 
+mod failures;
 mod loading;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use sampan_guest::mqtt::wire::topic;
 use sampan_guest::problems::{self, Cause, Problem, Reporter};
 use sampan_guest::{readiness, shutdown};
 
+use self::failures::{CallKind, Failures};
 use crate::broker::{Attempt, Broker, Outcome};
 use crate::deadline::running_time;
 use crate::engine::{Action, Arguments, CallId, Limits, Operation, Plain};
@@ -40,8 +42,12 @@ enum Call {
         is_unsafe: bool,
     },
     Schedule(String),
-    /// With the method and the path, for the log.
-    Request(ConnectionId, String),
+    /// `line` has the method and the path, for the log.
+    Request {
+        connection: ConnectionId,
+        line: String,
+        is_probe: bool,
+    },
 }
 
 pub struct App {
@@ -64,6 +70,7 @@ pub struct App {
     volume: Option<PathBuf>,
     /// Whether the node knows that the data directory is in use.
     has_declared_data: bool,
+    failures: Failures,
     reporter: Reporter,
     next_report: Instant,
 }
@@ -90,6 +97,7 @@ impl App {
             load_obstacle: None,
             volume,
             has_declared_data: false,
+            failures: Failures::default(),
             reporter: Reporter::default(),
             next_report: Instant::now(),
         })
@@ -137,7 +145,8 @@ impl App {
             self.server.as_mut().map(|server| server.receive(running_time())).unwrap_or_default()
         {
             // The query may contain secrets.
-            let call = Call::Request(connection, format!("{} {}", request.method, request.path()));
+            let line = format!("{} {}", request.method, request.path());
+            let call = Call::Request { connection, line, is_probe: is_probe(&request) };
             let Request { method, host, target, headers, body } = request;
             let url = format!("http://{host}{target}");
             if self.exports.has_http && self.versions.working().is_some() {
@@ -224,6 +233,7 @@ impl App {
                         }
                     }
                     Action::Cancel(operation) => {
+                        self.failures.peer_missed = Some(Instant::now());
                         if Some(version.id) == candidate {
                             // A top level aborts a request when it takes too long.
                             self.load_obstacle = Some(Blame::Peer);
@@ -266,8 +276,11 @@ impl App {
                         vec![Plain::Number(status.into()), Plain::pairs(&headers), Plain::Bytes(body)]
                     };
                     let candidate = self.versions.candidate.as_ref().map(|candidate| candidate.id);
-                    if candidate == Some(version) && is_outage(&result) {
-                        self.load_obstacle = Some(Blame::Peer);
+                    if is_outage(&result) {
+                        self.failures.peer_missed = Some(Instant::now());
+                        if candidate == Some(version) {
+                            self.load_obstacle = Some(Blame::Peer);
+                        }
                     }
                     let result = result.map_err(|(FetchError::Outage(why) | FetchError::Refused(why))| why);
                     self.complete(version, operation, result.map(values));
@@ -308,23 +321,36 @@ impl App {
                 } else {
                     result.map_or_else(Outcome::Failed, |_| Outcome::Handled)
                 };
+                match outcome {
+                    Outcome::Handled => self.failures.succeed(CallKind::Message),
+                    Outcome::Failed(_) if attempt.is_first() => self.failures.fail(CallKind::Message, now),
+                    _ => {}
+                }
                 if let Some(broker) = &mut self.broker {
                     broker.end(&attempt, outcome, now);
                 }
             }
-            (Some(Call::Request(connection, request)), result) => {
+            (Some(Call::Request { connection, line, is_probe }), result) => {
                 let response = result.and_then(read_response).unwrap_or_else(|why| {
-                    error!(target: "js", "the handler for {request} failed: {why}");
+                    error!(target: "js", "the handler for {line} failed: {why}");
                     Response::plain(500)
                 });
+                match response.status {
+                    _ if is_probe => {}
+                    500.. => self.failures.fail(CallKind::Request, now),
+                    400.. => {}
+                    _ => self.failures.succeed(CallKind::Request),
+                }
                 if let Some(server) = &mut self.server {
                     server.respond(connection, response, running_time());
                 }
             }
             (Some(Call::Schedule(expression)), Err(why)) => {
                 error!(target: "js", "the handler for \"{expression}\" failed: {why}");
+                self.failures.fail(CallKind::Schedule, now);
             }
-            (Some(Call::Schedule(_)), Ok(_)) | (None, _) => {}
+            (Some(Call::Schedule(_)), Ok(_)) => self.failures.succeed(CallKind::Schedule),
+            (None, _) => {}
         }
         Ok(())
     }
@@ -359,6 +385,7 @@ impl App {
             problems.push(Problem::new("InvalidConfiguration", Cause::Other, mistake));
         }
         problems.extend(self.broker.iter_mut().flat_map(|broker| broker.problems(now)));
+        problems.extend(self.failures.problem(now));
         self.reporter.set(problems);
     }
 
@@ -402,6 +429,13 @@ impl App {
             _ => node::wait(time, &events),
         }
     }
+}
+
+fn is_probe(request: &Request) -> bool {
+    request
+        .headers
+        .iter()
+        .any(|(name, value)| name.eq_ignore_ascii_case("user-agent") && value.starts_with("kube-probe"))
 }
 
 /// Whether the end of a request shows that its server is away, overloaded or starting.

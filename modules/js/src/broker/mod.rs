@@ -61,6 +61,13 @@ pub struct Attempt {
     is_set_aside: bool,
 }
 
+impl Attempt {
+    /// Whether its message has not failed before.
+    pub fn is_first(&self) -> bool {
+        self.number == 1
+    }
+}
+
 /// How an attempt has ended.
 pub enum Outcome {
     /// The script has no handler for the topic.

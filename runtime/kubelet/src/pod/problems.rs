@@ -1,7 +1,9 @@
 //! Turns the problems that containers' programs report into conditions and events. Pure.
 
 use k8s_openapi::api::core::v1::Pod;
-use sampan_api::problems::{INVALID_SETTINGS, PROBLEM, WAITING_FOR_PEER};
+use sampan_api::problems::{
+    CALLS_FAILING, FAILING_CALLS_REASON, INVALID_SETTINGS, PROBLEM, WAITING_FOR_PEER,
+};
 use sampan_client::EventType;
 use sampan_cri::{ContainerId, Problem, ProblemCause};
 
@@ -86,6 +88,10 @@ pub fn conditions<'a>(pod: &Pod, state: &'a PodState) -> Vec<Condition<'a>> {
         conditions.push(marker(INVALID_SETTINGS));
     } else if is_waiting_for_peer(pod, state) {
         conditions.push(marker(WAITING_FOR_PEER));
+    } else if problems.iter().any(|(_, problem)| problem.reason == FAILING_CALLS_REASON)
+        && problems.iter().all(|(_, problem)| problem.cause != ProblemCause::Peer)
+    {
+        conditions.push(marker(CALLS_FAILING));
     }
     conditions
 }

@@ -277,6 +277,7 @@ fn a_pod_waits_for_a_peer_only_if_that_explains_each_container_that_is_not_ready
     let pod = pod(json!({ "containers": [{ "name": "a", "image": "x" }, { "name": "b", "image": "x" }] }));
     for (containers, expected) in [
         ([(true, None), (true, None)], ""),
+        ([(true, Some(Other)), (true, None)], "Problem CallsFailing"),
         ([(true, Some(Peer)), (true, None)], "Problem"),
         ([(false, Some(Peer)), (true, Some(Other))], "Problem WaitingForPeer"),
         ([(false, Some(Peer)), (false, None)], "Problem"),
@@ -288,8 +289,11 @@ fn a_pod_waits_for_a_peer_only_if_that_explains_each_container_that_is_not_ready
             let history = state.container_mut(name);
             history.put(record(0, Stage::Running { started_at: at(2) }));
             history.declares_unready = !is_ready;
-            let problem =
-                cause.map(|cause| sampan_cri::Problem { reason: "R".into(), cause, message: "m".into() });
+            let problem = cause.map(|cause| sampan_cri::Problem {
+                reason: "CallsFailing".into(),
+                cause,
+                message: "m".into(),
+            });
             history.problems.update(&ContainerId("c0".into()), problem.into_iter().collect());
         }
         let own = |state: &PodState| {

@@ -48,13 +48,14 @@ pub fn patch(current: &Map<String, Value>, desired: &Map<String, Value>, uid: &s
 }
 
 /// The kubelet's conditions that a pod has only for a time.
-const TRANSIENT: [&str; 6] = [
+const TRANSIENT: [&str; 7] = [
     "PodResizePending",
     "PodResizeInProgress",
     sampan_api::next_images::CONDITION,
     sampan_api::problems::PROBLEM,
     sampan_api::problems::INVALID_SETTINGS,
     sampan_api::problems::WAITING_FOR_PEER,
+    sampan_api::problems::CALLS_FAILING,
 ];
 
 /// The conditions that differ: the server merges them by type, so that other components' conditions stay.

@@ -84,7 +84,7 @@ impl Query {
         Ok(verdicts)
     }
 
-    /// The metadata of the pods that report invalid settings. The counts in their workloads' statuses do not show that.
+    /// The metadata of the pods that report invalid settings or failing calls. The counts in their workloads' statuses do not show that.
     async fn misconfigured_pods(&self, api: &Applier) -> Vec<Value> {
         let mut found = Vec::new();
         let mut path = self.pods.clone();
@@ -92,7 +92,7 @@ impl Query {
             // The user may not be allowed to list pods.
             let Ok(page) = api.request(Method::GET, &path, None).await else { break };
             let pods =
-                live::items(&page, "/items").iter().filter(|pod| sampan_readiness::has_invalid_settings(pod));
+                live::items(&page, "/items").iter().filter(|pod| sampan_readiness::has_own_problem(pod));
             found.extend(pods.map(|pod| json!({"metadata": pod.get("metadata")})));
             let Some(next) = next_page(&self.pods, &page) else { break };
             path = next;

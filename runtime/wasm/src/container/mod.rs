@@ -7,9 +7,11 @@ pub(crate) mod command_line;
 pub(crate) mod commands;
 pub(crate) mod config;
 pub(crate) mod exit;
+pub(crate) mod failures;
 pub(crate) mod grants;
 pub(crate) mod host_ports;
 mod launch;
+pub(crate) mod problems;
 pub(crate) mod profile;
 pub(crate) mod requests;
 pub(crate) mod state_directory;
@@ -32,9 +34,11 @@ use tokio_util::sync::CancellationToken;
 use self::calls::Components;
 use self::commands::Commands;
 pub(crate) use self::exit::Termination;
+use self::failures::Failures;
 use self::grants::Grants;
 pub(crate) use self::launch::Launch;
 use self::launch::defaults;
+use self::problems::Problems;
 use self::profile::Profiler;
 use self::requests::Requests;
 use self::variables::{Adapter, Environment};
@@ -108,6 +112,10 @@ pub(crate) struct Container {
     pub profiler: Profiler,
     /// The requests that the container has received, if it is an HTTP handler.
     pub requests: Requests,
+    /// Its calls that have failed in a row.
+    failures: Failures,
+    /// What is wrong with it.
+    pub problems: Problems,
     /// The connections that its guests have accepted on their own sockets.
     pub exchanges: Exchanges,
     /// The bytes that it has received and sent.
@@ -143,6 +151,8 @@ pub(crate) struct ContainerParts {
     pub threads: FileThreads,
     /// The node's volumes.
     pub volumes: Arc<Volumes>,
+    /// Its problems, of which it has none yet.
+    pub problems: Problems,
     /// Its account.
     pub account: Arc<Account>,
 }
@@ -187,6 +197,8 @@ impl Container {
             router: OnceLock::new(),
             profiler: Profiler::default(),
             requests: Requests::default(),
+            failures: Failures::default(),
+            problems: making.problems,
             exchanges: Exchanges::default(),
             traffic: Traffic::default(),
             has_sessions: AtomicBool::new(false),

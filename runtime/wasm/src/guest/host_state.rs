@@ -11,7 +11,6 @@ use tokio::sync::{OnceCell, broadcast};
 use tokio_util::task::TaskTracker;
 
 use super::lifecycle::Lifecycle;
-use super::problems::Problems;
 use super::program::{LoadError, Program, RunMode};
 use crate::mqtt::Publishers;
 
@@ -31,8 +30,6 @@ pub(crate) struct SqliteLoadError(#[source] LoadError);
 pub(crate) struct HostState {
     /// Readiness and grace period.
     pub lifecycle: Lifecycle,
-    /// What they say is wrong.
-    pub problems: Problems,
     /// The connections on which they publish MQTT messages.
     pub publishers: Publishers,
     /// The lowest level of `wasi:logging` that they write, and when that was read.
@@ -62,7 +59,6 @@ impl HostState {
         let ready = !program.imports.readiness || program.command().is_none();
         Some(Arc::new(Self {
             lifecycle: Lifecycle::new(ready, events.clone()),
-            problems: Problems::new(events.clone()),
             publishers: Publishers::default(),
             log_level: Mutex::default(),
             custom,

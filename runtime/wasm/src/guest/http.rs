@@ -112,9 +112,21 @@ impl WasiHttpHooks for Outgoing {
             }
             let client = container.http_client().map_err(Error::Connect)?;
             let request = container.traffic.sent.request(request);
-            let (response, driver) = client.send(request, options.unwrap_or_default(), next).await?;
+            let sent = client.send(request, options.unwrap_or_default(), next).await;
+            if is_outage(&sent) {
+                container.record_absent_peer();
+            }
+            let (response, driver) = sent?;
             Ok((container.traffic.received.response(response), driver))
         }))
+    }
+}
+
+/// Whether the end of a request shows that its server is away, overloaded or starting.
+fn is_outage(sent: &SendResult) -> bool {
+    match sent {
+        Ok((response, _)) => matches!(response.status().as_u16(), 408 | 429 | 500..),
+        Err(error) => !matches!(error, Error::HttpRequestUriInvalid | Error::HttpRequestDenied),
     }
 }
 

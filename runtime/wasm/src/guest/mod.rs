@@ -15,7 +15,6 @@ pub(crate) mod instance;
 mod instantiator;
 mod lifecycle;
 pub(crate) mod mismatch;
-pub(crate) mod problems;
 pub(crate) mod program;
 pub(crate) mod sockets;
 

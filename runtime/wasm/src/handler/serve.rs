@@ -23,6 +23,7 @@ use wasmtime_wasi_http::WasiBody;
 use super::Handler;
 use super::bodies::plain;
 use super::socket::Socket;
+use crate::container::failures::CallKind;
 use crate::container::host_ports::container_port;
 use crate::container::{Container, Termination};
 use crate::net::TcpBinding;
@@ -307,11 +308,28 @@ impl Handler {
                 .headers_mut()
                 .insert(HOST, host.unwrap_or_else(|_| HeaderValue::from_static("localhost")));
         }
-        if request.extensions().get::<sampan_cri::ProbeRequest>().is_none() {
+        let is_probe = request.extensions().get::<sampan_cri::ProbeRequest>().is_some();
+        if !is_probe {
             self.container.requests.add();
         }
         let traffic = &self.container.traffic;
         let response = self.router.respond(traffic.received.request(request), client).await;
+        if !is_probe {
+            self.record_outcome(&response);
+        }
         traffic.sent.response(response)
+    }
+
+    /// A refused request says nothing about the handler, and neither does the node's own response to an overload.
+    fn record_outcome(&self, response: &Response<WasiBody>) {
+        let status = response.status();
+        if status.is_client_error() || response.extensions().get::<sampan_cri::HandlerBusy>().is_some() {
+            return;
+        }
+        if status.is_server_error() {
+            self.container.record_failure(CallKind::Request);
+        } else {
+            self.container.record_success(CallKind::Request);
+        }
     }
 }

@@ -10,8 +10,8 @@ use wasmtime::component::{Accessor, HasSelf, Resource};
 use wasmtime_wasi::p2::{DynPollable, Pollable, subscribe};
 
 use self::bindings::sampan::lifecycle::{problems, readiness, shutdown, updates};
+use crate::container::problems::one_line;
 use crate::guest::Guest;
-use crate::guest::problems::one_line;
 
 /// The types and traits that wasmtime generates.
 #[allow(unreachable_pub, dead_code, reason = "generated code")]
@@ -88,21 +88,21 @@ impl updates::Host for Guest {
 
 impl problems::Host for Guest {
     async fn report(&mut self, reason: String, cause: problems::Cause, message: String) -> Result<()> {
-        let Some(host) = &self.host else {
+        if self.host.is_none() {
             wasmtime::bail!("the container's own program does not import sampan:lifecycle/problems");
-        };
+        }
         let cause = match cause {
             problems::Cause::Settings => ProblemCause::Settings,
             problems::Cause::Peer => ProblemCause::Peer,
             problems::Cause::Other => ProblemCause::Other,
         };
-        host.problems.report(&reason, cause, &message, self.container());
+        self.container().report_problem(&reason, cause, &message);
         Ok(())
     }
 
     async fn clear(&mut self, reason: String) -> Result<()> {
-        if let Some(host) = &self.host {
-            host.problems.clear(&reason, self.container());
+        if self.host.is_some() {
+            self.container().clear_problem(&reason);
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use super::sessions::{Claim, Sessions};
 use super::settings::Settings;
 use super::spool::{Found, Spool};
 use crate::account::Payer;
+use crate::container::failures::CallKind;
 use crate::container::{Container, Launch};
 use crate::mqtt::{self, Error, Link, Publisher, Publishers, Session};
 use crate::trigger::{Callee, Input, MessageExport, Outcome};
@@ -130,12 +131,20 @@ impl Shared {
         }
     }
 
-    /// Calls the handler.
-    pub(super) async fn call(self: Arc<Self>, spool: Arc<Spool>, body: Body) -> Outcome {
-        match Payer::of(&self.container().account).poll(self.load(spool, body)).await {
-            Ok(message) => self.callee.call(Input::Message(self.export, message)).await,
-            Err(outcome) => outcome,
+    /// Calls the handler with a message that has failed so often before.
+    pub(super) async fn call(self: Arc<Self>, spool: Arc<Spool>, body: Body, failures: u32) -> Outcome {
+        let message = match Payer::of(&self.container().account).poll(self.load(spool, body)).await {
+            Ok(message) => message,
+            Err(outcome) => return outcome,
+        };
+        let outcome = self.callee.call(Input::Message(self.export, message)).await;
+        match outcome {
+            Outcome::Handled => self.container().record_success(CallKind::Message),
+            Outcome::Failed if failures == 0 => self.container().record_failure(CallKind::Message),
+            // A handler that rejects a message works.
+            Outcome::Failed | Outcome::Rejected | Outcome::NoRoom => {}
         }
+        outcome
     }
 
     /// Publishes a message below the dead-letter topic.

@@ -110,9 +110,7 @@ impl Publisher {
         container: &Arc<Container>,
         launch: &Arc<Launch>,
     ) -> Result<(), Error> {
-        timeout(PUBLISH_TIMEOUT, self.submit(container, launch, None, None))
-            .await
-            .map_err(|_| self.timeout_error())?
+        self.submit_in_time(container, launch, None).await
     }
 
     /// Publishes a message, and returns when the broker has acknowledged it.
@@ -125,9 +123,7 @@ impl Publisher {
         launch: &Arc<Launch>,
         message: Message,
     ) -> Result<(), Error> {
-        timeout(PUBLISH_TIMEOUT, self.submit(container, launch, Some(message), None))
-            .await
-            .map_err(|_| self.timeout_error())?
+        self.submit_in_time(container, launch, Some(message)).await
     }
 
     /// Publishes a message with a response topic of its own, and returns the first reply.
@@ -149,6 +145,20 @@ impl Publisher {
             replies.recv().await.unwrap_or_else(|| Err(self.timeout_error()))
         };
         timeout(limit, exchange).await.map_err(|_| Error::NoReply)?
+    }
+
+    async fn submit_in_time(
+        &self,
+        container: &Arc<Container>,
+        launch: &Arc<Launch>,
+        message: Option<Message>,
+    ) -> Result<(), Error> {
+        let submitted = timeout(PUBLISH_TIMEOUT, self.submit(container, launch, message, None)).await;
+        let result = submitted.unwrap_or_else(|_| Err(self.timeout_error()));
+        if result.as_ref().is_err_and(Error::is_outage) {
+            container.record_absent_peer();
+        }
+        result
     }
 
     async fn submit(

@@ -552,7 +552,7 @@ impl ContainerRuntime for WasmRuntime {
 
     fn problems(&self, id: &ContainerId) -> Vec<sampan_cri::Problem> {
         let Ok(linked) = self.inner.linked(id) else { return Vec::new() };
-        linked.host.as_ref().map(|host| host.problems.published()).unwrap_or_default()
+        linked.container.problems.published()
     }
 
     async fn stops_promptly(&self, id: &ContainerId) -> bool {

@@ -19,6 +19,7 @@ use super::linked::LinkedContainer;
 use super::{ContainerEntry, Inner, application, io_error, not_found, random_id, triggers};
 use crate::account::{Account, FileThreads, MemoryFiles, WarningSink, Workload};
 use crate::command;
+use crate::container::problems::Problems;
 use crate::container::{Container, ContainerParts, Launch, Termination, host_ports};
 use crate::fs::{Kind, NameFiles, Plan, plan};
 use crate::guest::program::{LoadError, Program};
@@ -150,6 +151,7 @@ impl Inner {
             variables: crate::container::variables::of_application(&program.config),
             threads,
             volumes: self.volumes.clone(),
+            problems: Problems::new(self.events.clone()),
             account,
         };
         let linked = Arc::new(LinkedContainer::new(Container::new(config, making), host, program));

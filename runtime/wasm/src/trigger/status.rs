@@ -92,12 +92,9 @@ impl Status {
 
     /// Reports a broker that is away as a problem of the container; `None` ends that problem.
     pub(crate) fn set_absent_broker(&self, message: Option<&str>) {
-        let Some(host) = &self.host else { return };
         match message {
-            Some(message) => {
-                host.problems.report(ABSENT_BROKER, ProblemCause::Peer, message, &self.container)
-            }
-            None => host.problems.clear(ABSENT_BROKER, &self.container),
+            Some(message) => self.container.report_problem(ABSENT_BROKER, ProblemCause::Peer, message),
+            None => self.container.clear_problem(ABSENT_BROKER),
         }
     }
 

@@ -46,7 +46,7 @@ impl Subscriber {
                 .boxed()
         } else {
             // The call counts its own CPU time.
-            shared.call(spool, call.body).boxed()
+            shared.call(spool, call.body, call.failures).boxed()
         };
         self.spawn(attempt.map(move |outcome| Done::Attempt(call.key, outcome)).boxed());
     }

@@ -1,4 +1,4 @@
-//! The problems that the guests of a container report, and the pace at which the kubelet hears of their changes.
+//! The problems that a container's guests or the node report, and the pace at which the kubelet hears of their changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use sampan_cri::{ContainerEvent, Problem, ProblemCause};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-use crate::container::Container;
+use super::Container;
 
 const MAX_PROBLEMS: usize = 16;
 const MAX_REASON_CHARS: usize = 64;
@@ -76,27 +76,13 @@ impl State {
 }
 
 impl Problems {
-    pub(super) fn new(events: broadcast::Sender<ContainerEvent>) -> Self {
+    pub(crate) fn new(events: broadcast::Sender<ContainerEvent>) -> Self {
         Self { state: Arc::default(), events }
     }
 
     /// The problems for the kubelet.
     pub(crate) fn published(&self) -> Vec<Problem> {
         self.state.lock().published.clone()
-    }
-
-    /// Begins a problem, or replaces the one with this reason.
-    pub(crate) fn report(&self, reason: &str, cause: ProblemCause, message: &str, container: &Container) {
-        let problem = Problem { reason: one_word(reason), cause, message: one_line(message) };
-        self.state.lock().report(problem);
-        self.publish(container);
-    }
-
-    /// Ends the problem with this reason, if there is one.
-    pub(crate) fn clear(&self, reason: &str, container: &Container) {
-        let reason = one_word(reason);
-        self.state.lock().reported.retain(|problem| problem.reason != reason);
-        self.publish(container);
     }
 
     fn publish(&self, container: &Container) {
@@ -117,6 +103,22 @@ impl Problems {
             // This fails if no receiver exists.
             let _ = events.send(ContainerEvent::Readiness { pod });
         });
+    }
+}
+
+impl Container {
+    /// Begins a problem, or replaces the one with this reason.
+    pub(crate) fn report_problem(&self, reason: &str, cause: ProblemCause, message: &str) {
+        let problem = Problem { reason: one_word(reason), cause, message: one_line(message) };
+        self.problems.state.lock().report(problem);
+        self.problems.publish(self);
+    }
+
+    /// Ends the problem with this reason, if there is one.
+    pub(crate) fn clear_problem(&self, reason: &str) {
+        let reason = one_word(reason);
+        self.problems.state.lock().reported.retain(|problem| problem.reason != reason);
+        self.problems.publish(self);
     }
 }
 

@@ -1,0 +1,87 @@
+//! Notices that a script's calls keep failing. The node does that for the components that it calls itself, and cannot see
+//! these calls; the limits are its own.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use sampan_guest::problems::{Cause, Problem};
+
+/// A call that fails so soon after a request has missed its server has failed for that peer.
+const PEER_WINDOW: Duration = Duration::from_secs(5);
+/// If the script has served requests before, a series of failed ones is forgotten after this time without another.
+const LAPSE: Duration = Duration::from_secs(120);
+
+/// What the script is called for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CallKind {
+    Request,
+    /// Only the first attempt can fail, so that one bad message counts once.
+    Message,
+    Schedule,
+}
+
+/// The failures of one version of the script.
+#[derive(Default)]
+pub(super) struct Failures {
+    streaks: BTreeMap<CallKind, Streak>,
+    has_served: bool,
+    /// When a request last missed its server.
+    pub(super) peer_missed: Option<Instant>,
+}
+
+/// The calls of one kind that have failed in a row.
+struct Streak {
+    length: u32,
+    last: Instant,
+    cause: Cause,
+}
+
+impl Failures {
+    pub(super) fn succeed(&mut self, kind: CallKind) {
+        self.streaks.remove(&kind);
+        self.has_served |= kind == CallKind::Request;
+    }
+
+    pub(super) fn fail(&mut self, kind: CallKind, now: Instant) {
+        let before = self.streaks.get(&kind).map_or(0, |streak| streak.length);
+        let is_of_peer = self.peer_missed.is_some_and(|missed| now - missed < PEER_WINDOW);
+        let cause = if is_of_peer { Cause::Peer } else { Cause::Other };
+        self.streaks.insert(kind, Streak { length: before.saturating_add(1), last: now, cause });
+    }
+
+    pub(super) fn problem(&mut self, now: Instant) -> Option<Problem> {
+        let requests = self.streaks.get(&CallKind::Request);
+        if self.has_served && requests.is_some_and(|streak| now - streak.last >= LAPSE) {
+            self.succeed(CallKind::Request);
+        }
+        self.streaks.iter().find_map(|(kind, streak)| {
+            let (limit, calls) = match kind {
+                CallKind::Request => (10, "requests"),
+                CallKind::Message => (5, "messages"),
+                CallKind::Schedule => (3, "scheduled calls"),
+            };
+            let message =
+                format!("the last {limit} {calls} have all failed; the container's log has the errors");
+            (streak.length >= limit).then(|| Problem::new("CallsFailing", streak.cause, message))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_series_of_failures_is_a_problem_until_a_call_succeeds_or_the_series_lapses() {
+        let now = Instant::now();
+        let mut failures = Failures::default();
+        for later in [Some(Cause::Other), None] {
+            (0..9).for_each(|_| failures.fail(CallKind::Request, now));
+            assert_eq!(failures.problem(now), None);
+            failures.fail(CallKind::Request, now);
+            assert!(failures.problem(now).is_some());
+            assert_eq!(failures.problem(now + LAPSE).map(|problem| problem.cause), later);
+            failures.succeed(CallKind::Request);
+        }
+    }
+}
