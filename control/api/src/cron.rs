@@ -8,6 +8,11 @@ use jiff::tz::TimeZone;
 pub use sampan_cron::ScheduleError;
 use sampan_cron::{Parser, Syntax};
 
+/// The annotation of a CronJob's Job with its scheduled time.
+pub const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+/// The annotation of a CronJob's Job that a user has created. Such a Job is a run of its own.
+pub const INSTANTIATE: &str = "cronjob.kubernetes.io/instantiate";
+
 /// A schedule without seconds. It dereferences to [`sampan_cron::Schedule`], which finds its times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule(sampan_cron::Schedule);

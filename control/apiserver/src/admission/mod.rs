@@ -13,6 +13,7 @@ mod default_tolerations;
 mod expressions;
 mod limit_ranger;
 mod linux_warnings;
+mod manual_job;
 mod matching;
 mod namespace_lifecycle;
 mod node_restriction;
@@ -197,6 +198,7 @@ impl Admission {
                 Box::new(namespace_lifecycle::NamespaceLifecycle::new(objects.clone())),
                 Box::new(owner_references::DistinctOwners),
                 Box::new(node_taint::TaintNewNodes),
+                Box::new(manual_job::MarkManualJobs),
                 Box::new(service_account::ServiceAccount::new(objects.clone())),
                 Box::new(limit_ranger::LimitRanger::new(objects.clone())),
                 Box::new(priority::Priority::new(objects.clone())),

@@ -19,6 +19,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
+use sampan_api::cron::SCHEDULED;
 use sampan_api::sites::site_of;
 use sampan_api::time;
 use sampan_client::workqueue::{Next, run_workers};
@@ -35,7 +36,7 @@ use crate::{ControllerError, api_message, is_namespace_terminating};
 use plan::{NODE_OFFLINE, Observed, Plan, plan, started};
 
 pub use plan::is_future;
-pub(crate) use plan::{SCHEDULED, is_scheduled};
+pub(crate) use plan::is_scheduled;
 
 /// How many cron jobs are worked on at the same time.
 const WORKERS: usize = 4;

@@ -9,14 +9,12 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use sampan_api::cron::SCHEDULED;
 use sampan_api::cron::{Schedule, time_zone};
 use sampan_clock::{BUILT, Reading, is_set};
 
 use super::offline::awaited_node;
 use crate::pod_control::reference;
-
-/// The annotation of a job with the time that it was started for.
-pub(crate) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// The reason of the event for a time at which no job starts because its nodes are offline.
 pub(super) const NODE_OFFLINE: &str = "NodeOffline";

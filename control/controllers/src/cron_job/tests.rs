@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
+use sampan_api::cron::SCHEDULED;
 use serde_json::{Value, json};
 
-use super::plan::{Observed, Plan, SCHEDULED, plan};
+use super::plan::{Observed, Plan, plan};
 
 fn cron_job(change: Value, status: Value) -> CronJob {
     let mut spec = json!({"schedule": "0 * * * *", "jobTemplate": {}, "concurrencyPolicy": "Allow",

@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
+use sampan_api::cron::{INSTANTIATE, SCHEDULED};
 use sampan_runs::{ANNOTATION, Attempt, RECORDED, Run};
 
 use super::pod::replaces_only_ended;
-use crate::cron_job::SCHEDULED;
 
 fn annotation<'a>(job: &'a Job, key: &str) -> Option<&'a String> {
     job.metadata.annotations.as_ref()?.get(key)
@@ -28,8 +28,11 @@ pub(super) fn awaits_record(job: &Job) -> bool {
     applied(job).is_some()
 }
 
-/// The run of a CronJob that a Job is. A copy under another name is none.
+/// The run of a CronJob that a Job is. A copy is none, under whatever name.
 fn scheduled(job: &Job) -> Option<Run> {
+    if annotation(job, INSTANTIATE).is_some() {
+        return None;
+    }
     let time = annotation(job, SCHEDULED)?;
     let due: Timestamp = time.parse().ok()?;
     let cron_job = name(job).strip_suffix(&format!("-{}", due.as_second() / 60))?;
@@ -95,6 +98,7 @@ mod tests {
         let applied = |series: &str, object: &str| json!({"series": series, "object": object}).to_string();
         for (annotations, is_one_run) in [
             (json!({SCHEDULED: "1970-01-01T01:00:00Z"}), true),
+            (json!({SCHEDULED: "1970-01-01T01:00:00Z", INSTANTIATE: "manual"}), false),
             (json!({SCHEDULED: "1970-01-01T02:00:00Z"}), false),
             (json!({ANNOTATION: applied("release/a", "day-end-60")}), true),
             (json!({ANNOTATION: applied("release/a", "day-end-60"), RECORDED: "true"}), false),

@@ -11,13 +11,14 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use sampan_api::cron::{INSTANTIATE, SCHEDULED};
 use sampan_client::CachedPod;
 
 use super::seats::{Demand, Part};
 use super::workload::{DaemonSetShare, DeploymentShare, Share, StatefulSetShare, Workload};
 use crate::history::{self, HASH_LABEL};
 use crate::ownership::controller_of;
-use crate::{cron_job, deployment, job, pods};
+use crate::{deployment, job, pods};
 
 /// How many Jobs that have ended a node keeps of each outcome, at most. They must fit into its report.
 const MAX_HISTORY: i32 = 10;
@@ -213,7 +214,7 @@ impl Live {
 fn job_share(one: &Job) -> Job {
     let mut metadata = essential(&one.metadata);
     // These say which run it is, and how its attempts are counted.
-    let identity = [cron_job::SCHEDULED, sampan_runs::ANNOTATION, sampan_runs::RECORDED];
+    let identity = [SCHEDULED, INSTANTIATE, sampan_runs::ANNOTATION, sampan_runs::RECORDED];
     let mut annotations = one.metadata.annotations.clone().unwrap_or_default();
     annotations.retain(|key, _| identity.contains(&key.as_str()));
     metadata.annotations = (!annotations.is_empty()).then_some(annotations);
