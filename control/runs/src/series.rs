@@ -56,6 +56,11 @@ impl History {
         Self { since: Some(now.max(backup)), is_provisional: now < backup, put_back: Vec::new() }
     }
 
+    /// Records that some of the records from before now are lost.
+    pub fn lose_records(&mut self, now: Timestamp) {
+        self.since = self.since.max(Some(now));
+    }
+
     /// Dates the beginning of the records once the clock can be right. Returns whether that has happened now.
     pub fn follow_clock(&mut self, now: Timestamp) -> bool {
         let is_due = self.is_provisional && self.since <= Some(now);

@@ -4,7 +4,8 @@
 //! system's metadata. All values are in memory too. When most of the log is outdated, they are written again, and the
 //! older segments are used anew.
 //!
-//! Each entry of the log stands for itself, so damage loses only the entries that it hits. All functions block.
+//! Each entry of the log stands for itself, so damage loses only the entries that it hits, and sets the key [`LOSS`]. All
+//! functions block.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,6 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::{Disk, is_read_only, unless_read_only};
 use crate::wal::{LogId, Record, Wal, WalError};
+
+/// The key that the journal sets when it has lost entries. Whoever draws the consequences removes it.
+pub const LOSS: &str = "loss";
 
 const SEGMENT_BYTES: usize = 512 << 10;
 /// Changes are appended in parts of about this size, which leaves little of a segment unused.
@@ -145,6 +149,7 @@ impl State {
 
     fn open(directory: &Path) -> io::Result<Self> {
         let open = || Wal::open_without_tables(directory, SEGMENT_BYTES, &Disk::default());
+        let mut is_dropped = false;
         // A single error of the medium may pass.
         let opened = match open().or_else(|_| open()) {
             Err(WalError::Io { source, .. }) if !kept::is_media_error(&source) => return Err(source),
@@ -156,13 +161,19 @@ impl State {
                     "all its records are dropped",
                 );
                 unless_read_only(std::fs::remove_dir_all(directory))?;
+                is_dropped = true;
                 open()
             }
             opened => opened,
         };
-        let Ok((log, recovered)) = opened else { return Ok(Self::default()) };
+        let loss = Change::set(LOSS.to_owned(), Bytes::new());
+        let Ok((log, recovered)) = opened else {
+            let mut state = Self::default();
+            state.apply(loss);
+            return Ok(state);
+        };
         let mut payloads: Vec<Bytes> = recovered.entries.into_iter().map(|(_, payload)| payload).collect();
-        let is_damaged = recovered.damage.is_some();
+        let is_damaged = is_dropped || recovered.damage.is_some();
         if let Some(damage) = recovered.damage {
             kept::repaired(&damage.path, &damage.why);
             payloads.extend(damage.lost.into_iter().flat_map(|lost| lost.payloads));
@@ -172,6 +183,7 @@ impl State {
             state.apply(change);
         }
         if is_damaged {
+            state.apply(loss);
             // After a failure the next write tries again.
             drop(state.rewrite());
         }
@@ -353,7 +365,7 @@ mod tests {
 
         let journal = Journal::new(root.path().to_owned());
         set(&journal, "new", "value");
-        assert_eq!(Vec::from_iter(reopened(root.path()).keys()), ["after", "before", "new"]);
+        assert_eq!(Vec::from_iter(reopened(root.path()).keys()), ["after", "before", LOSS, "new"]);
         assert!(!segment.exists());
         assert_eq!(kept::findings(root.path(), kept::Outcome::Repaired).len(), 1);
     }
@@ -376,7 +388,7 @@ mod tests {
             set(&Journal::new(root.path().to_owned()), "old", "value");
             std::fs::write(&segments(root.path())[0], content).unwrap();
             set(&Journal::new(root.path().to_owned()), "new", "value");
-            assert_eq!(Vec::from_iter(reopened(root.path()).keys()), ["new"]);
+            assert_eq!(Vec::from_iter(reopened(root.path()).keys()), [LOSS, "new"]);
         }
     }
 }

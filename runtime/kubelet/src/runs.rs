@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use sampan_runs::{Admission, Attempt, End, History, Refusal, Run, Series};
-use sampan_store::journal::{Change, Journal};
+use sampan_store::journal::{Change, Journal, LOSS};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -95,30 +95,33 @@ impl RunRecords {
     /// Reads the record of the node's earlier runs. Blocks.
     pub fn open(journal: Arc<Journal>) -> Self {
         let mut state = State::default();
-        let found = match journal.list(KEYS) {
-            Ok(found) if found.is_empty() => {
-                // A restore tells a new machine by the lack of any entry.
-                state.unsaved.insert(HISTORY.to_owned());
-                found
-            }
-            Ok(found) => found,
-            // The history may exist, so it must not be replaced.
-            Err(error) => {
-                tracing::warn!(%error, "failed to read the record of runs; a restore may repeat them");
-                Vec::new()
-            }
-        };
+        let found = journal.list(KEYS);
+        // A record that cannot be read now may be intact, so it is not replaced.
+        let is_readable = found.is_ok();
+        let mut has_loss = !is_readable || journal.get(LOSS).is_ok_and(|mark| mark.is_some());
+        let found = found.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to read the record of runs");
+            Vec::new()
+        });
+        // A restore tells a new machine by the lack of any entry.
+        let is_new = found.is_empty();
         for (name, value) in found {
-            if name == HISTORY {
-                state.history = serde_json::from_slice(&value).unwrap_or_default();
-            } else if let Ok(stored) = serde_json::from_slice::<Stored>(&value) {
-                state.open.extend(stored.series.open_pods().map(|pod| (pod.to_owned(), name.clone())));
-                state.entries.insert(name, stored);
-            }
+            has_loss |= state.load(name, &value).is_err();
+        }
+        if has_loss {
+            tracing::warn!("records of runs are lost; unknown runs that were due before now are in doubt");
+            state.history.lose_records(Timestamp::now());
+        }
+        if is_readable && (is_new || has_loss) {
+            state.unsaved.insert(HISTORY.to_owned());
         }
         let records =
             Self { journal, state: Mutex::new(state), writing: Mutex::default(), ended: Notify::new() };
         records.save();
+        if is_readable && records.state.lock().unsaved.is_empty() {
+            // If the mark stays, the next start only doubts some more runs.
+            drop(records.journal.write(vec![Change::remove(LOSS.to_owned())]));
+        }
         records
     }
 
@@ -243,6 +246,17 @@ impl RunRecords {
 }
 
 impl State {
+    fn load(&mut self, name: String, value: &[u8]) -> serde_json::Result<()> {
+        if name == HISTORY {
+            self.history = serde_json::from_slice(value)?;
+            return Ok(());
+        }
+        let stored: Stored = serde_json::from_slice(value)?;
+        self.open.extend(stored.series.open_pods().map(|pod| (pod.to_owned(), name.clone())));
+        self.entries.insert(name, stored);
+        Ok(())
+    }
+
     fn change_all(&mut self, change: &dyn Fn(&mut Series)) {
         for (name, stored) in &mut self.entries {
             let before = stored.series.clone();
@@ -286,6 +300,29 @@ mod tests {
 
     fn attempt(series: &str) -> Attempt {
         Attempt::new(Run { series: series.to_owned(), due: Some(Timestamp::UNIX_EPOCH), ..Run::default() })
+    }
+
+    #[test]
+    fn a_damaged_journal_leaves_the_earlier_runs_in_doubt_and_later_ones_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let journal = || Arc::new(Journal::new(directory.path().to_owned()));
+        let records = RunRecords::open(journal());
+        assert_eq!(records.decide(&pod("first"), &attempt("release/a")), Admission::Begin);
+        records.save();
+        drop(records);
+        for file in std::fs::read_dir(directory.path()).unwrap() {
+            std::fs::write(file.unwrap().path(), [0xa5; 1000]).unwrap();
+        }
+        // Another user of the journal finds the damage first.
+        journal().list("pods/").unwrap();
+
+        for _ in 0..2 {
+            let admission = RunRecords::open(journal()).decide(&pod("second"), &attempt("release/a"));
+            assert!(matches!(admission, Admission::Refuse(Refusal::InDoubt(_))), "{admission:?}");
+        }
+        let mut later = attempt("release/a");
+        later.run.due = Some(Timestamp::now());
+        assert_eq!(RunRecords::open(journal()).decide(&pod("third"), &later), Admission::Begin);
     }
 
     #[test]
