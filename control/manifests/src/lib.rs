@@ -15,6 +15,7 @@ mod inventory;
 mod order;
 mod outline;
 mod prune;
+pub mod random;
 mod retry;
 mod sources;
 

@@ -7,7 +7,6 @@ mod follow;
 mod hints;
 mod jobs;
 mod linux_images;
-mod random;
 mod reach;
 mod stops;
 
@@ -27,7 +26,7 @@ pub(crate) use linux_images::LinuxImages;
 pub(crate) use reach::NodeAddresses;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::{print, print_notice};
-use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Manifest, Target, union};
+use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Manifest, Target, random, union};
 use sampan_process::health::Health;
 use sampan_runs::JobRecord;
 
@@ -135,9 +134,15 @@ impl BringUp<'_> {
     ) -> Result<Vec<AppliedObject>, CommandError> {
         import(content.modules.clone(), self.images.to_owned()).await?;
         let sources = self.sources;
-        let manifests = &random::with_present_values(applier, &content.manifests, &content.random)
+        let mut manifests = content.manifests.clone();
+        let objects = manifests.iter_mut().map(|manifest| &mut manifest.object).collect();
+        let warnings = Box::pin(random::keep_present(applier, objects))
             .await
             .with_context(|| "failed to read the values that a chart has generated".to_owned())?;
+        for warning in warnings {
+            print(&format!("warning: {warning}\n"));
+        }
+        let manifests = &manifests;
         for duplicate in sampan_manifests::duplicates(manifests) {
             print(&format!("warning: {duplicate}\n"));
         }

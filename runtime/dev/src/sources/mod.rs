@@ -9,7 +9,6 @@ mod outputs;
 mod project;
 mod remote;
 mod render;
-mod secrets;
 mod spin;
 mod stamps;
 mod workload;
@@ -25,7 +24,6 @@ use serde_json::Value;
 
 pub use project::Module;
 pub use render::{is_standard_input, standard_input};
-pub(crate) use secrets::{RandomValues, decode};
 pub(crate) use stamps::READY;
 
 use self::builds::Builds;
@@ -36,7 +34,7 @@ use self::spin::Contribution;
 use self::stamps::Stamps;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::print_notice;
-use sampan_manifests::{self as manifests, Loaded, Manifest, ManifestError};
+use sampan_manifests::{self as manifests, Loaded, Manifest, ManifestError, random};
 
 /// How often the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -82,8 +80,6 @@ pub struct Content {
     pub manifests: Vec<Manifest>,
     /// The modules that were built.
     pub modules: Vec<Module>,
-    /// What charts generate anew each time.
-    pub(crate) random: Vec<RandomValues>,
 }
 
 /// What the builds have made, and what is left to read.
@@ -166,16 +162,16 @@ impl Sources {
     fn read_with(&self, adjust: &mut dyn FnMut(&mut Loaded)) -> Result<Content, CommandError> {
         let Built { modules, to_load, generated } = self.build_until_settled()?;
         let mut loaded = Loaded::default();
-        let mut random = Vec::new();
         for path in &to_load {
             let more = match (&self.input, Template::of(path)) {
                 (Some(input), _) if is_standard_input(path) => render::parse(Path::new(INPUT), input)?,
                 (_, Some(template)) => {
                     let mut rendered = template.render(path)?;
+                    if template.is_chart {
+                        random::mark(&mut rendered.manifests, &template.render(path)?.manifests);
+                    }
                     if template.is_chart && !self.is_for_release {
                         rendered.manifests.retain(render::is_installed);
-                        let again = template.render(path)?;
-                        random.extend(secrets::random_values(&rendered.manifests, &again.manifests));
                     }
                     rendered
                 }
@@ -200,11 +196,10 @@ impl Sources {
         for manifest in &mut loaded.manifests {
             name_images(&mut manifest.object, &modules);
             if !self.is_for_release {
-                secrets::encode_strings(&mut manifest.object);
-                secrets::protect(&mut manifest.object, &random);
+                random::encode_strings(&mut manifest.object);
             }
         }
-        Ok(Content { manifests: loaded.manifests, modules, random })
+        Ok(Content { manifests: loaded.manifests, modules })
     }
 
     /// Builds, and with `--watch` does so again while sources are saved during the builds.

@@ -44,11 +44,15 @@ impl Release {
         Ok(bindings)
     }
 
-    /// Puts the objects of a SiteRelease into its namespace, and records the sites of the objects' namespaces.
+    /// Puts the objects of a SiteRelease into its namespace, gives them the generated values that the cluster has, and
+    /// records the sites of their namespaces.
     pub(crate) async fn place(&self, mut rendering: Rendering) -> Result<Rendering, ReleaseError> {
         if let Some(site) = &self.site {
             relocate(&mut rendering, &site.namespace)?;
         }
+        let objects = rendering.objects.iter_mut().chain(&mut rendering.hooks).collect();
+        rendering.ignored_edits =
+            Box::pin(sampan_manifests::random::keep_present(&self.applier, objects)).await?;
         let of_hooks = self.bindings(&rendering.hooks).await?;
         let of_objects = self.bindings(&rendering.objects).await?;
         rendering.bindings = of_hooks.into_iter().chain(of_objects).collect();

@@ -86,6 +86,8 @@ pub(crate) struct Rendering {
     pub(crate) code: Vec<CodeFile>,
     /// The variables that are empty because the site has no value for them.
     pub(crate) undefined: Vec<String>,
+    /// A sentence for each edit that is left out, because the cluster keeps a value with a generated part.
+    pub(crate) ignored_edits: Vec<String>,
     /// Those of the objects' namespaces that are bound to a site.
     pub(crate) bindings: Bindings,
     _lease: Option<Arc<Lease>>,
@@ -306,7 +308,17 @@ impl Package {
         objects.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
         let (hooks, objects) = objects.into_iter().partition(|object| Hook::of(object).is_some());
         let (pinned, bindings) = (pinned.clone(), Bindings::new());
-        Ok(Rendering { objects, hooks, images, pinned, code, undefined, bindings, _lease: lease })
+        Ok(Rendering {
+            objects,
+            hooks,
+            images,
+            pinned,
+            code,
+            undefined,
+            ignored_edits: Vec::new(),
+            bindings,
+            _lease: lease,
+        })
     }
 }
 

@@ -106,6 +106,7 @@ fn prepare(turn: &mut Turn<'_>, version: &Version, previous: &Version, changed: 
     let secrets = turn.seen.changed_secrets.clone();
     let mut changed_secrets =
         turn.need(secrets, || Query::ChangedSecrets(version.clone(), [pre_hooks, post_hooks]))?;
+    changed_secrets.extend(version.ignored_edits.iter().map(|edit| format!("Warning: {edit}")));
     if trace == Trace::Data {
         for secret in version.objects.iter().filter(|object| sampan_manifests::has_generated_keys(object)) {
             let (namespace, name) = (text(secret, "/metadata/namespace"), text(secret, "/metadata/name"));
