@@ -3,6 +3,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: rules
+  annotations: {sampan.dev/substitute: disabled}
 data:
   main.js: |
     import { publish } from "sampan";

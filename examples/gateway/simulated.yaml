@@ -31,6 +31,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: cloud
+  annotations: {sampan.dev/substitute: disabled}
 data:
   mosquitto.conf: |
     listener 1883

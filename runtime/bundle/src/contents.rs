@@ -55,6 +55,10 @@ pub struct Contents {
     /// When `${VAR}` in its manifests is replaced.
     #[serde(default)]
     pub substitution: Substitution,
+    /// Whether each variable needs a value or a default, because all other `${` are escaped. Versions before 0.8 have
+    /// escaped nothing, and readers of those versions ignore this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub requires_values: bool,
     /// Its files, by their paths.
     pub files: BTreeMap<String, Entry>,
 }
@@ -88,7 +92,7 @@ pub enum Substitution {
     /// Never: the bundle has no variables, or was made before there were any.
     #[default]
     Never,
-    /// If the site supplies variables. This is for bundles without a version, in which `${…}` may belong to a script.
+    /// If the site supplies variables. Versions before 0.8 have made bundles without a version so.
     IfConfigured,
     /// Always, so that defaults apply at a site without variables.
     Always,

@@ -134,12 +134,45 @@ impl<'a> Expander<'a> {
     }
 }
 
+/// Escapes each `${` unless `is_variable` accepts it. That gets the variable's name, or `None` if the expression is malformed.
+pub(crate) fn escape_unless(text: &str, is_variable: &mut dyn FnMut(Option<&str>) -> bool) -> String {
+    let mut result = String::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once("${") {
+        result.push_str(before);
+        rest = after;
+        if before.ends_with('$') {
+            result.push_str("${");
+            continue;
+        }
+        let parts = split(after, '}');
+        let name = parts.and_then(|(expression, _)| variable_in(expression));
+        match (is_variable(name), parts) {
+            (true, Some((expression, after))) => {
+                result.extend(["${", expression, "}"]);
+                rest = after;
+            }
+            (true, None) => result.push_str("${"),
+            // The expressions within it are looked at on their own.
+            (false, _) => result.push_str("$${"),
+        }
+    }
+    result + rest
+}
+
+/// The name of the variable in what stands between the braces, unless that is malformed.
+fn variable_in(expression: &str) -> Option<&str> {
+    let no_values = Variables::new();
+    Expander::new(Some(&no_values)).evaluate(expression, 1).ok()??;
+    expression.trim_start_matches('#').split(|sign| !is_name(sign)).next()
+}
+
 fn is_name(sign: char) -> bool {
     sign.is_ascii_alphanumeric() || sign == '_'
 }
 
 /// The names that a script assigns at the start of a command. `PORT=${PORT:=80}`, as in a file of settings, does not count.
-fn assignments(script: &str) -> BTreeSet<String> {
+pub(crate) fn assignments(script: &str) -> BTreeSet<String> {
     let assigned = |command: &str| {
         let (words, value) = command.split_once('=')?;
         let name = words.split_whitespace().next_back().filter(|name| name.chars().all(is_name))?;

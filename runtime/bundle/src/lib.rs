@@ -12,6 +12,7 @@ mod envsubst;
 mod error;
 mod hooks;
 mod keys;
+mod literals;
 mod oci;
 mod sbom;
 mod source;
@@ -26,6 +27,7 @@ pub use contents::{
 pub use error::{BundleError, FormatError, InputError, KeyError};
 pub use hooks::{DeletePolicy, Hook, HookEvent};
 pub use keys::{PrivateKey, PublicKey, generate};
+pub use literals::{UnclearVariables, escape_literals};
 pub use oci::{MediaTypes, Pushed, promote, push};
 pub use sampan_images::{Access, Digest, LinuxImage, LinuxPlatform};
 pub use sbom::{MAX_SBOM, MAX_SBOMS, SBOMS, Sbom, SbomError, read_sbom};

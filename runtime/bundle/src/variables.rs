@@ -13,8 +13,9 @@ use serde_json::{Map, Value};
 use crate::envsubst::{ExpandError, Expander};
 use crate::{BundleError, Substitution};
 
-/// The labels and annotations whose value `disabled` leaves an object untouched.
-const SWITCHES: [&str; 2] = ["kustomize.toolkit.fluxcd.io/substitute", "sampan.dev/substitute"];
+/// The label or annotation that chooses an object's variables. With the value `disabled` it has none.
+pub(crate) const SWITCH: &str = "sampan.dev/substitute";
+const SWITCHES: [&str; 2] = [SWITCH, "kustomize.toolkit.fluxcd.io/substitute"];
 
 /// The variables of a site, by name.
 pub type Variables = BTreeMap<String, String>;
@@ -33,8 +34,6 @@ pub struct Rendered {
 pub struct Usage {
     /// Their names.
     pub names: BTreeSet<String>,
-    /// Whether the object is invalid until they are replaced, as with `replicas: ${N}`.
-    pub is_required: bool,
     /// The object's unknown fields and wrong types, apart from those with variables.
     pub mistakes: Vec<String>,
     /// Why its variables cannot be replaced, if one is malformed.
@@ -136,10 +135,8 @@ pub fn inspect(object: &Value) -> Option<Usage> {
     let (mut expander, mut sample) = (Expander::new(Some(&none)), object.clone());
     let malformed =
         walk(&mut sample, of, SubstitutionMode::Sample, &mut expander).err().map(|error| error.to_string());
-    let before = mistakes(object);
-    let after = if malformed.is_some() { before.clone() } else { mistakes(&sample) };
-    let is_required = before != after || variable_image(object).is_some();
-    Some(Usage { names: expander.named, is_required, mistakes: after, malformed })
+    let mistakes = mistakes(if malformed.is_some() { object } else { &sample });
+    Some(Usage { names: expander.named, mistakes, malformed })
 }
 
 /// A container's image that has a variable; no valid name of an image has a `$`.
@@ -156,14 +153,18 @@ fn variable_image(value: &Value) -> Option<&str> {
     }
 }
 
-fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn is_disabled(object: &Value) -> bool {
+/// The values of an object's labels and annotations that choose its variables.
+pub(crate) fn switch(object: &Value) -> impl Iterator<Item = &str> {
     let maps = ["/metadata/labels", "/metadata/annotations"].into_iter().filter_map(|at| object.pointer(at));
-    let mut values = maps.flat_map(|map| SWITCHES.into_iter().filter_map(move |key| map.get(key)?.as_str()));
-    values.any(|value| value.eq_ignore_ascii_case("disabled"))
+    maps.flat_map(|map| SWITCHES.into_iter().filter_map(move |key| map.get(key)?.as_str()))
+}
+
+pub(crate) fn is_disabled(object: &Value) -> bool {
+    switch(object).any(|value| value.eq_ignore_ascii_case("disabled"))
 }
 
 fn walk(
@@ -323,7 +324,7 @@ mod tests {
         let template =
             deployment("${N}".into(), "${ON}".into(), "${PORT:=80}".into(), ["${N}", "${TEXT}${NONE}"]);
         let usage = inspect(&template).unwrap();
-        assert!(usage.is_required && usage.mistakes.is_empty() && usage.names.len() == 5, "{usage:?}");
+        assert!(usage.mistakes.is_empty() && usage.names.len() == 5, "{usage:?}");
         let rendered = substitute(vec![template], &variables()).unwrap();
         assert_eq!(
             rendered.objects,
@@ -358,7 +359,7 @@ mod tests {
         let usage = inspect(&deployment("${N}".into(), "no".into(), 1.into(), ["", ""])).unwrap();
         assert!(usage.mistakes[0].contains("paused"), "{usage:?}");
         let script = inspect(&deployment(1.into(), false.into(), 1.into(), ["${a[0]}", ""])).unwrap();
-        assert!(script.malformed.is_some() && script.mistakes.is_empty() && !script.is_required);
+        assert!(script.malformed.is_some() && script.mistakes.is_empty());
     }
 
     #[test]

@@ -21,8 +21,7 @@ pub(super) fn read(args: &MakeArgs) -> Result<(Content, Substitution), CommandEr
     let mut substitution = Substitution::Never;
     let content = Sources::read_once(args.paths.clone(), &mut |loaded| {
         drop_hooks(loaded);
-        let wanted = if args.version.is_some() { Substitution::Always } else { Substitution::IfConfigured };
-        substitution = check_variables(loaded, wanted);
+        substitution = check_variables(loaded);
         if let Some(namespace) = &args.namespace {
             set_namespace(&mut loaded.manifests, namespace);
         }
@@ -56,30 +55,30 @@ fn drop_hooks(loaded: &mut Loaded) {
     });
 }
 
-/// Checks objects with variables again, with the types that these will have, and returns when they are replaced.
-fn check_variables(loaded: &mut Loaded, mut wanted: Substitution) -> Substitution {
-    let used: Vec<_> =
-        loaded.manifests.iter().filter_map(|one| Some((one, sampan_bundle::inspect(&one.object)?))).collect();
-    if used.is_empty() {
-        return Substitution::Never;
-    }
-    if used.iter().any(|(_, usage)| usage.is_required) {
-        wanted = Substitution::Always;
-    }
+/// Escapes what is no variable, and checks the objects with variables again, with the types that these will have. Returns
+/// whether sites have anything to replace.
+fn check_variables(loaded: &mut Loaded) -> Substitution {
+    let mut substitution = Substitution::Never;
     let mut names = BTreeSet::new();
-    for (manifest, usage) in used {
+    for manifest in &mut loaded.manifests {
+        if let Err(error) = sampan_bundle::escape_literals(&mut manifest.object) {
+            loaded.errors.push(manifest.error(error.to_string()));
+            continue;
+        }
+        let Some(usage) = sampan_bundle::inspect(&manifest.object) else { continue };
+        substitution = Substitution::Always;
         loaded.errors.retain(|error| error.location != manifest.location);
-        let malformed = usage.malformed.filter(|_| wanted == Substitution::Always);
-        loaded.errors.extend(malformed.into_iter().chain(usage.mistakes).map(|what| manifest.error(what)));
+        let mistakes = usage.malformed.into_iter().chain(usage.mistakes);
+        loaded.errors.extend(mistakes.map(|what| manifest.error(what)));
         names.extend(usage.names);
     }
-    if wanted == Substitution::Always && !names.is_empty() {
+    if !names.is_empty() {
         print_notice(&format!(
-            "sites fill in these variables, or else their defaults; a Release with postBuild needs one or the other: {}",
+            "the Release fills in these variables, and waits if one has neither a value nor a default: {}",
             Vec::from_iter(names).join(", ")
         ));
     }
-    wanted
+    substitution
 }
 
 /// Puts the objects without a namespace into this one, as `helm install --namespace` does.
@@ -145,25 +144,24 @@ mod tests {
     }
 
     #[test]
-    fn scripts_stay_as_they_are_in_a_bundle_without_a_version() {
+    fn variables_are_checked_with_their_types_and_an_unclear_one_is_refused() {
         let deployment = |spec: &str| {
             format!("apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: a}}\nspec:\n  {spec}\n")
         };
-        let script = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata:\n  run: echo ${list[0]}\n"
-            .to_owned();
-        for (text, wanted, expected, errors) in [
-            (deployment("replicas: 1"), Substitution::Always, Substitution::Never, 0),
-            (deployment("replicas: ${N}"), Substitution::IfConfigured, Substitution::Always, 0),
-            (deployment("replicas: ${N}\n  odd: 1"), Substitution::Always, Substitution::Always, 1),
-            (script.clone(), Substitution::IfConfigured, Substitution::IfConfigured, 0),
-            (script, Substitution::Always, Substitution::Always, 1),
+        let map = |text: &str| {
+            format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: a}}\ndata:\n  run: {text}\n")
+        };
+        for (text, expected, errors) in [
+            (deployment("replicas: 1"), Substitution::Never, 0),
+            (deployment("replicas: ${N}"), Substitution::Always, 0),
+            (deployment("replicas: ${N}\n  odd: 1"), Substitution::Always, 1),
+            (map("echo ${list[0]}"), Substitution::Always, 0),
+            (map("${SITE"), Substitution::Always, 1),
+            (map("echo ${KEEP:-3}"), Substitution::Never, 1),
         ] {
             let mut loaded = load(&text);
-            assert_eq!(
-                (check_variables(&mut loaded, wanted), loaded.errors.len()),
-                (expected, errors),
-                "{text}"
-            );
+            let substitution = check_variables(&mut loaded);
+            assert_eq!((substitution, loaded.errors.len()), (expected, errors), "{text}");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use sampan_bundle::{Contents, MAX_MANIFESTS, PrivateKey};
+use sampan_bundle::{Contents, MAX_MANIFESTS, PrivateKey, Substitution};
 use sampan_util::bounded::ByteSize;
 use sampan_util::file::{AtomicFile, Durability, Mode};
 use serde_json::{Value, json};
@@ -39,6 +39,7 @@ pub(crate) fn make(args: &MakeArgs) -> Result<Contents, CommandError> {
     let mut contents = Contents::new(name, args.version.clone());
     let (content, substitution) = manifests::read(args)?;
     contents.substitution = substitution;
+    contents.requires_values = substitution == Substitution::Always;
     let staging = tempfile::tempdir().with_context(|| "failed to create a temporary directory".to_owned())?;
     let list: Vec<&Value> = content.manifests.iter().map(|manifest| &manifest.object).collect();
     let list = json!({"apiVersion": "v1", "kind": "List", "items": list}).to_string();

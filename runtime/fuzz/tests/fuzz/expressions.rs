@@ -125,6 +125,7 @@ fn variables() {
         let object =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": text}});
         drop((sampan_bundle::expand(text), sampan_bundle::inspect(&object)));
+        drop(sampan_bundle::escape_literals(&mut object.clone()));
         sampan_kubelet::env::expand(text, |name| values.get(name).cloned());
         Substitution::Always.render(vec![object], Some(&values)).is_ok()
     });

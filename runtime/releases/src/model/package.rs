@@ -39,6 +39,8 @@ const TAG_LENGTH: usize = 48;
 pub(crate) struct Package {
     pub(crate) objects: Vec<Value>,
     substitution: Substitution,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    requires_values: bool,
     images: Vec<Image>,
     code: Vec<CodeFile>,
     /// The memory of the objects, if they come from a record.
@@ -187,7 +189,11 @@ impl Package {
         if Digest::of(&manifests) != entry.digest {
             return Err(PackageError::ManifestsChanged);
         }
-        let mut package = Self { substitution: contents.substitution, ..Self::of_manifests(&manifests)? };
+        let mut package = Self {
+            substitution: contents.substitution,
+            requires_values: contents.requires_values,
+            ..Self::of_manifests(&manifests)?
+        };
         let parse = |name: &str| {
             name.parse::<Reference>()
                 .map_err(|source| PackageError::InvalidImageName { name: name.to_owned(), source })
@@ -288,7 +294,9 @@ impl Package {
         variables: Option<&Variables>,
         pinned: &BTreeSet<String>,
     ) -> Result<Rendering, BundleError> {
-        let Self { objects, substitution, images, code, lease } = self;
+        let Self { objects, substitution, requires_values, images, code, lease } = self;
+        let no_values = Variables::new();
+        let variables = variables.or(requires_values.then_some(&no_values));
         let rendered = substitution.render(objects, variables)?;
         let (mut objects, undefined) = (rendered.objects, rendered.undefined.into_iter().collect());
         let adapt = |container: &mut Value| {

@@ -34,8 +34,8 @@ pub(super) fn prepare(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> 
     let policy = turn.at.spec.post_build.as_ref().map(|post_build| post_build.undefined_variables);
     if !version.undefined.is_empty() && policy != Some(UndefinedVariables::Empty) {
         return failed(format!(
-            "these variables have neither a value nor a default: {}; define them, write $${{ for a literal ${{, or set \
-             postBuild.undefinedVariables to Empty",
+            "these variables have neither a value nor a default: {}; give them values in the Release's \
+             postBuild.substitute or postBuild.substituteFrom, and the update goes on",
             version.undefined.join(", ")
         ));
     }
