@@ -10,7 +10,7 @@ use sampan_releases::Permission;
 use sampan_wasm::HAS_COMPILERS;
 use sampan_wasm::artifact::{ArtifactError, Target, has_own_code};
 
-use crate::operations::bundle::{KnownTags, OfferError, Received, discard, import, rejected};
+use crate::operations::bundle::{OfferError, Received, discard, import, rejected};
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::{print, print_notice};
 use sampan_config::args::ApplyOptions;
@@ -34,11 +34,7 @@ pub(super) fn run(
     let bundle = &received.bundle;
     let (contents, name) = (&bundle.contents, &bundle.contents.name);
     if joined.is_some_and(|joined| !joined.roles.contains(&MachineRole::Server)) {
-        import(
-            bundle,
-            &data_dir,
-            if contents.version.is_some() { KnownTags::Keep } else { KnownTags::Move },
-        )?;
+        import(bundle, &data_dir)?;
         let has_kept_tags = report_kept_tags(bundle, &data_dir)?;
         adopt_code(bundle, &data_dir)?;
         if !HAS_COMPILERS {

@@ -8,15 +8,6 @@ use sampan_releases::{Inbox, Permission};
 
 use sampan_base::error::{CommandError, WithContext};
 
-/// What becomes of a tag that the machine already has.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum KnownTags {
-    /// Running pods may use it: the release moves it after its switch.
-    Keep,
-    /// The bundle has no way back, or the agent's server may be a version that knows no releases.
-    Move,
-}
-
 /// A bundle that was verified, and is in the machine's store.
 pub(crate) struct Received {
     pub(crate) bundle: Bundle,
@@ -63,11 +54,9 @@ impl Received {
             let needs = if is_older { Permission::AnyVersion } else { Permission::Any };
             return Err(OfferError::Refused { why: why.to_string(), needs });
         }
-        if inbox.is_direct(bundle) {
-            import(bundle, data_dir, KnownTags::Move).map_err(OfferError::Failed)?;
-        } else if !inbox.is_update(bundle) {
+        if !inbox.is_update(bundle) {
             // During an update, agents' pods that always pull would get these images before the switch.
-            import(bundle, data_dir, KnownTags::Keep).map_err(OfferError::Failed)?;
+            import(bundle, data_dir).map_err(OfferError::Failed)?;
         }
         let offered = inbox.offer(bundle, permission);
         offered
@@ -77,13 +66,14 @@ impl Received {
     }
 }
 
-/// Imports the WebAssembly images under the names that the manifests have.
-pub(crate) fn import(bundle: &Bundle, data_dir: &Path, known: KnownTags) -> Result<(), CommandError> {
+/// Imports the WebAssembly images under the names that the manifests have. A tag that the machine has already stays as
+/// it is: running pods may use it, and the release moves it after its switch.
+pub(crate) fn import(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
     let library = Library::open(&data_dir.join("images"))
         .with_context(|| format!("nothing can be written to {}", data_dir.display()))?;
     for name in &bundle.contents.images {
         let failed = || format!("image {name}");
-        if known == KnownTags::Move || library.find(name).with_context(failed)?.is_none() {
+        if library.find(name).with_context(failed)?.is_none() {
             let held = library
                 .copy_image_from(&bundle.library().with_context(failed)?, name)
                 .with_context(failed)?;

@@ -72,6 +72,11 @@ async fn a_signed_file_brings_an_application_and_its_next_version() {
     );
     assert!(!data.join("manifests").exists());
 
+    let release = serde_json::json!({
+        "apiVersion": "sampan.dev/v1", "kind": "Release", "metadata": {"name": "app"}, "spec": {"minReady": "0s"},
+    });
+    let site = crate::releases::Site(cluster.client().await);
+    site.send("POST", "/apis/sampan.dev/v1/releases", &release).await.unwrap();
     ok(&apply("app.bundle"));
     runs(&cluster, &["front", "goods", "orders"]).await;
     ok(&bundle(folder, &["make", "app.bundle", &example("blue-green"), "--key", "vendor.pem"]));

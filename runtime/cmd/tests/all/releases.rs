@@ -363,36 +363,6 @@ async fn a_bundle_of_an_earlier_version_is_taken_over_and_a_stopped_server_takes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bundles_without_versions_wait_for_their_namespace_and_replace_each_other_without_getting_ready() {
-    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
-    let site = Site(cluster.client().await);
-    let apply = |name: &str| {
-        std::fs::write(vendor.path("app.wasm"), vendor.module(App::Works)).unwrap();
-        let spec = json!({"nodeSelector": {"no": "node"}, "containers": [{"name": "c", "image": IMAGE}]});
-        let metadata = json!({"name": name, "namespace": "shop"});
-        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
-        std::fs::write(vendor.path("app.json"), pod.to_string()).unwrap();
-        vendor.ok(&[
-            "make",
-            "shop.bundle",
-            "app.json",
-            "--key=key.pem",
-            &format!("--image={IMAGE}=app.wasm"),
-        ]);
-        assert_eq!(vendor.apply("shop.bundle", &cluster.data_dir(), &[]), None);
-    };
-    let is_only =
-        |pods: &Value, name: &str| pods["items"][0]["metadata"]["name"] == name && pods["items"][1].is_null();
-    apply("one");
-    site.reaches("Checking", "not found").await;
-    site.send("POST", "/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await.unwrap();
-    site.until(PODS, &|pods| is_only(pods, "one")).await;
-    apply("two");
-    let pods = site.until(PODS, &|pods| is_only(pods, "two")).await;
-    assert_eq!(pods["items"][0]["spec"]["containers"][0]["image"], IMAGE);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_tries_a_variable_from_a_config_map_and_goes_back_to_the_pod_that_still_runs() {
     let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
     let (site, data) = (Site(cluster.client().await), cluster.data_dir());

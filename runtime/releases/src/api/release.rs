@@ -45,8 +45,6 @@ pub(crate) struct Release {
     pub(crate) created: String,
     pub(crate) generation: i64,
     pub(crate) spec: Spec,
-    /// Whether the spec has any field.
-    pub(crate) is_configured: bool,
     pub(crate) client: kube::Client,
     pub(crate) applier: Applier,
     /// Set by the worker from the switch to the end of the probation; see [`crate::api::memory::lease_committed`].
@@ -204,7 +202,6 @@ impl Release {
             created: text(object, "/metadata/creationTimestamp").to_owned(),
             generation: object.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or_default(),
             spec: spec.map_err(ReleaseError::InvalidSpec)?,
-            is_configured: object.get("spec").and_then(Value::as_object).is_some_and(|spec| !spec.is_empty()),
             client: client.clone(),
             applier: Applier::new(client.clone(), COMPONENT),
             is_committed: AtomicBool::new(false),
@@ -222,7 +219,6 @@ impl Release {
             created: text(object, "/metadata/creationTimestamp").to_owned(),
             generation: fleet.generation,
             spec: fleet.spec.clone(),
-            is_configured: true,
             client: fleet.client.clone(),
             applier: fleet.applier.confined_to(site.namespace.clone()),
             is_committed: AtomicBool::new(false),

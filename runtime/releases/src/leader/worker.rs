@@ -123,7 +123,6 @@ impl<'a> Worker<'a> {
         let desired = Desired {
             generation: release.generation,
             suspended: release.spec.suspend,
-            is_configured: release.is_configured,
             variables,
             in_rollout: None,
         };

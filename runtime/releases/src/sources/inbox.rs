@@ -158,13 +158,6 @@ impl Inbox {
             .unwrap_or_default()
     }
 
-    /// Whether the bundle replaces the running one at once and without a way back, by what this server last knew.
-    #[must_use]
-    pub fn is_direct(&self, bundle: &Bundle) -> bool {
-        let status: Status = read(&self.status_file(&bundle.contents.name)).unwrap_or_default();
-        status.is_direct(&InboxEntry::of(bundle, Permission::Newer).bundle())
-    }
-
     /// Whether a release with the bundle's name runs, by what this server last knew.
     #[must_use]
     pub fn is_update(&self, bundle: &Bundle) -> bool {

@@ -10,7 +10,7 @@ use sampan_manifests::{Applier, ApplyError};
 use serde_json::Value;
 
 use crate::api::inventory::object_error;
-use crate::leader::plan::{Fault, FaultKind, IfUnknown};
+use crate::leader::plan::{Fault, FaultKind};
 use crate::model::package::Rendering;
 use crate::model::workloads::{describe, text};
 
@@ -22,7 +22,7 @@ const NEEDED_BY_PODS: [(&str, Cause); 3] = [
 ];
 
 /// Checks the objects and the hooks of a version.
-pub(super) async fn check(applier: &Applier, version: &Rendering, unknown: IfUnknown) -> Result<(), Fault> {
+pub(super) async fn check(applier: &Applier, version: &Rendering) -> Result<(), Fault> {
     let objects: Vec<&Value> = version.objects.iter().chain(&version.hooks).collect();
     // Definitions are large, so only those that have objects here are read.
     let kinds: BTreeSet<&str> = objects.iter().map(|object| text(object, "/kind")).collect();
@@ -60,12 +60,6 @@ pub(super) async fn check(applier: &Applier, version: &Rendering, unknown: IfUnk
         if let Err(error) = checked
             && !is_premature(&objects, object, &error)
         {
-            if unknown == IfUnknown::Wait && (error.is_unknown_kind() || error.code() == 404) {
-                return Err(Fault {
-                    kind: FaultKind::Transient,
-                    message: format!("{}: {error}", describe(object)),
-                });
-            }
             return Err(name_quantity(object_error(object, error).into(), object));
         }
     }

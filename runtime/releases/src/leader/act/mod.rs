@@ -235,7 +235,7 @@ impl<'a> Shell<'a> {
                     release.put(variables).await?;
                 }
             }
-            Effect::DryRun(version, unknown) => dry_run::check(applier, version, *unknown).await?,
+            Effect::DryRun(version) => dry_run::check(applier, version).await?,
             Effect::Stamp(version, stage) => {
                 let site = release.site_name().unwrap_or_default();
                 stamp_version(applier, site, &release.name, version, *stage).await?;

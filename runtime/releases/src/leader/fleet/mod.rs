@@ -198,7 +198,6 @@ impl Fleet {
         let desired = Desired {
             generation: release.generation,
             suspended: release.spec.suspend,
-            is_configured: true,
             variables: key,
             in_rollout: None,
         };

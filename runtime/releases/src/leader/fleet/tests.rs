@@ -86,10 +86,7 @@ impl Cluster {
     /// One decision, and one step at each site. Returns the sites that have switched.
     fn round(&mut self) -> String {
         let (suspended, variables) = (self.spec.suspend, Ok(self.common.to_owned()));
-        self.status.plan(
-            &Desired { generation: 1, suspended, is_configured: true, variables, in_rollout: None },
-            NOW,
-        );
+        self.status.plan(&Desired { generation: 1, suspended, variables, in_rollout: None }, NOW);
         for (name, state) in &mut self.sites {
             state.summary = self.statuses.get(name).map(Status::site_summary);
         }

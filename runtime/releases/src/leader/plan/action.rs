@@ -117,7 +117,7 @@ pub(crate) enum Effect {
     /// Records the variables as they were last read.
     StoreVariables,
     /// Fails unless the API would accept all objects and hooks.
-    DryRun(Version, IfUnknown),
+    DryRun(Version),
     /// Records that the site has a version from now on.
     Stamp(String, stamps::Stage),
     /// Lets the nodes of a site that was ahead connect again.
@@ -148,14 +148,6 @@ pub(crate) enum Effect {
     CompleteScaling(Vec<Target>),
     /// Deletes the records that the status does not refer to.
     CollectRecords,
-}
-
-/// What a missing namespace or kind means in a dry run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum IfUnknown {
-    Fail,
-    /// Another bundle or a manifest may bring it.
-    Wait,
 }
 
 /// How objects are applied.

@@ -5,7 +5,7 @@ use sampan_manifests::DataDeletion;
 use sampan_runs::Occasion;
 
 use super::action::{Applying, Effect, FaultKind, Query, Version};
-use super::turn::{Flow, Milestone, NODE_WAIT, Stop, Turn, failed};
+use super::turn::{Flow, Milestone, Stop, Turn, failed};
 use super::{claims, jobs, trial};
 use crate::model::calls::install::Task;
 use crate::model::serving::Depth;
@@ -15,38 +15,26 @@ use crate::model::state::{Naming, Report, Update};
 pub(super) fn tagged(turn: &Turn<'_>, next: &Update) -> Flow<Version> {
     let version = turn.version(Some(&next.revision))?;
     if next.revision.naming == Naming::Tags {
-        let may_go_on = turn.age() >= NODE_WAIT && turn.at.status.is_direct(&next.revision.bundle);
-        let tagged = turn.distribute(&version, Task::Tag)?.online();
-        if !may_go_on {
-            tagged?;
-        }
+        turn.distribute(&version, Task::Tag)?.online()?;
     }
     Ok(version)
 }
 
 pub(super) fn apply(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let status = turn.at.status;
-    let is_direct = status.is_direct(&next.revision.bundle);
     jobs::record_ends(turn)?;
     let version = tagged(turn, next)?;
     let applying = match status.fallback() {
         _ if status.is_repeat() => Applying::Again,
-        Some(_) if !is_direct => Applying::OnTrial,
-        _ => Applying::ForGood,
+        Some(_) => Applying::OnTrial,
+        None => Applying::ForGood,
     };
     let is_late = turn.age() > turn.at.spec.ready_timeout() && !status.is_repeat();
     match apply_objects(turn, next, &version, applying) {
         // The release may have broken the webhook itself.
-        Err(Stop::Fault(fault)) if is_late && fault.kind == FaultKind::Webhook => {
-            return failed(fault.message);
-        }
-        applied => applied?,
+        Err(Stop::Fault(fault)) if is_late && fault.kind == FaultKind::Webhook => failed(fault.message),
+        applied => applied.map(|()| Report::Done),
     }
-    if !is_direct {
-        return Ok(Report::Done);
-    }
-    prune(turn, next, &version)?;
-    Ok(Report::Replaced)
 }
 
 fn apply_objects(turn: &mut Turn<'_>, next: &Update, version: &Version, applying: Applying) -> Flow<()> {
@@ -58,12 +46,10 @@ fn apply_objects(turn: &mut Turn<'_>, next: &Update, version: &Version, applying
 }
 
 /// Prunes what a version does not have. Returns the version before it.
-fn prune(turn: &Turn<'_>, next: &Update, version: &Version) -> Flow<Version> {
+fn prune(turn: &Turn<'_>, version: &Version) -> Flow<Version> {
     let status = turn.at.status;
     let previous = turn.version(status.fallback())?;
-    let begins_probation = status.fallback().is_some()
-        && !status.is_direct(&next.revision.bundle)
-        && !turn.at.spec.probation().is_zero();
+    let begins_probation = status.fallback().is_some() && !turn.at.spec.probation().is_zero();
     // A probation may go back to a release that needs the data.
     let deletion = if begins_probation || status.probation.is_some() {
         DataDeletion::Defer
@@ -77,7 +63,7 @@ fn prune(turn: &Turn<'_>, next: &Update, version: &Version) -> Flow<Version> {
 /// Prunes, and records what the user of a successful update should know.
 pub(super) fn conclude(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let version = turn.version(Some(&next.revision))?;
-    let previous = prune(turn, next, &version)?;
+    let previous = prune(turn, &version)?;
     claims::name_left(turn, &next.revision, &previous, &version)?;
     let watched = trial::watched(turn, &version)?;
     for (.., message) in turn.inspect(&watched.targets, Depth::Connections)?.broken() {
@@ -86,7 +72,7 @@ pub(super) fn conclude(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let changes_source = turn.need(turn.seen.changes_source, || Query::ChangesSource(version.clone()))?;
     let source_change = changes_source.then(|| "a change of the source is being tried".to_owned());
     trial::record_end(turn, &version, source_change)?;
-    if !turn.at.status.is_repeat() || turn.at.status.is_direct(&next.revision.bundle) {
+    if !turn.at.status.is_repeat() {
         jobs::retire_others(turn, &version);
     }
     Ok(Report::Done)

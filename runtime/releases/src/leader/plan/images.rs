@@ -19,7 +19,6 @@ fn package<'a>(turn: &Turn<'a>, bundle: &Bundle) -> Flow<&'a Package> {
 /// Has the nodes fetch and compile the images, and decides how workloads name these.
 pub(super) fn prepare(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> {
     let status = turn.at.status;
-    let is_direct = status.is_direct(&revision.bundle);
     let running = status.current.as_ref().map(|current| current.bundle.clone());
     turn.ensure(Effect::CheckMemory(revision.bundle.clone(), running))?;
     turn.ensure(Effect::StoreVariables)?;
@@ -46,8 +45,7 @@ pub(super) fn prepare(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> 
     }
 
     // At a server's first start, its node registers a moment later. It may have data that install hooks must spare.
-    let has_files = if is_direct { !version.code.is_empty() } else { !version.images.is_empty() };
-    let needs_node = has_files || !version.hooks.is_empty();
+    let needs_node = !version.images.is_empty() || !version.hooks.is_empty();
     let nodes = turn.nodes()?;
     if turn.age() < NODE_WAIT && needs_node && nodes.is_empty() {
         return pending("the cluster has no node yet");
@@ -56,15 +54,6 @@ pub(super) fn prepare(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> 
         return failed(format!("image {image} needs a node with a runtime for Linux containers"));
     }
     let supply = turn.distribute(version, Task::Stage)?;
-    if is_direct {
-        // A node that has just died counts as ready for a while.
-        let may_go_on = turn.age() >= NODE_WAIT && version.code.is_empty();
-        match supply.online() {
-            Err(Report::Pending(_)) if may_go_on => {}
-            staged => staged?,
-        }
-        return Ok(Report::Prepared(Naming::Tags, BTreeSet::new()));
-    }
     supply.all()?;
     if !supply.outdated.is_empty() {
         let nodes = supply.outdated.join(", ");

@@ -9,7 +9,7 @@ use sampan_api::phases::ReleaseReason;
 use sampan_bundle::{Hook, HookEvent};
 use serde_json::Value;
 
-use super::action::{Effect, IfUnknown, Query, Version};
+use super::action::{Effect, Query, Version};
 use super::change::Change;
 use super::touched;
 use super::turn::{Flow, Turn};
@@ -139,12 +139,8 @@ fn missing<'a>(turn: &Turn<'a>, inputs: BTreeSet<Input>) -> Flow<&'a [Input]> {
 /// Checks a revision without changing anything.
 pub(super) fn check(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> {
     let version = turn.version(Some(revision))?;
-    if turn.at.status.is_direct(&revision.bundle) {
-        turn.ensure(Effect::DryRun(version.clone(), IfUnknown::Wait))?;
-    } else {
-        check_inputs(turn, &version)?;
-        turn.ensure(Effect::DryRun(version.clone(), IfUnknown::Fail))?;
-    }
+    check_inputs(turn, &version)?;
+    turn.ensure(Effect::DryRun(version.clone()))?;
     if !version.undefined.is_empty() {
         let message =
             format!("these variables have no value, and are empty: {}", version.undefined.join(", "));

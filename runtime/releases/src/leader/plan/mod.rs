@@ -33,7 +33,7 @@ mod turn;
 use std::time::Duration;
 
 pub(super) use self::action::{
-    Action, Applying, Effect, Fault, FaultKind, Found, Heard, IfUnknown, Obstacle, Query, Seen, Version,
+    Action, Applying, Effect, Fault, FaultKind, Found, Heard, Obstacle, Query, Seen, Version,
 };
 pub(super) use self::change::{Change, apply_all};
 pub(super) use self::claims::{has_claim, mounts, name_of, ordinal};

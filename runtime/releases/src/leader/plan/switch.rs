@@ -48,9 +48,7 @@ pub(super) fn wait(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let version = turn.version(Some(&next.revision))?;
     let previous = turn.version(status.current.as_ref())?;
     let changed = touched::changed(&version, &previous);
-    if !status.is_direct(&next.revision.bundle) {
-        check_pressure(turn, &version, &changed)?;
-    }
+    check_pressure(turn, &version, &changed)?;
     // The work below may itself take longer than a check lasts.
     if is_stale && turn.seen.found.is_none() {
         return Ok(Report::Stale);

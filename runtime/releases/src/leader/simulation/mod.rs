@@ -302,13 +302,7 @@ impl Simulation {
         let mut status = self.write(&|status, now| {
             let Some(assignment) = &assignment else {
                 let variables = Ok(String::new());
-                let desired = Desired {
-                    generation: 1,
-                    suspended: false,
-                    is_configured: true,
-                    variables,
-                    in_rollout: None,
-                };
+                let desired = Desired { generation: 1, suspended: false, variables, in_rollout: None };
                 return status.plan(&desired, now);
             };
             status.site = Some("shop".to_owned());

@@ -61,11 +61,6 @@ impl Status {
             (Stage::PreHooks(_), Report::Hooks(hooks)) => next.begin(Stage::PreHooks(hooks.clone()), now),
             (Stage::PreHooks(_), Report::Done) => next.begin(Stage::Applying, now),
             (Stage::Applying, Report::Done) => next.begin(Stage::Trial(PeerWait::None), now),
-            (Stage::Applying, Report::Replaced) => {
-                next.begin(Stage::Trial(PeerWait::None), now);
-                self.make_current(&observed.revision);
-                self.owed_hooks = observed.post_hooks;
-            }
             (Stage::Trial(_), Report::Done) => {
                 let hooks = next.post_hooks.map(|event| Hooks::new(event, now));
                 next.begin(hooks.map_or(Stage::Pruning, Stage::PostHooks), now);

@@ -33,8 +33,6 @@ use sampan_runs::Runs;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::package::UNVERSIONED;
-
 pub(crate) use ahead::Ahead;
 pub(crate) use data::{ContainerLog, FailureLogs, KeptData, Remarks};
 pub(crate) use missing::{Input, InputKind};
@@ -128,8 +126,6 @@ pub(crate) struct Status {
     /// How often the site has checked a rejected update again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rechecks: Option<u32>,
-    /// Whether the spec has any field; `bundle apply` sees only the status.
-    pub(crate) configured: bool,
     pub(crate) observed_generation: i64,
     /// These three are derived from the rest.
     pub(crate) phase: ReleasePhase,
@@ -187,7 +183,7 @@ pub(crate) struct Revision {
 pub(crate) enum Naming {
     /// As the manifests do, but by a pinned name if the plain one has other content.
     Pinned,
-    /// As the manifests do; the tags are moved at the switch. For direct updates, and nodes that know no pinned names.
+    /// As the manifests do; the tags are moved at the switch. For adopted bundles, and nodes that know no pinned names.
     Tags,
 }
 
@@ -237,7 +233,6 @@ impl PendingEvent {
 pub(crate) struct Desired {
     pub(crate) generation: i64,
     pub(crate) suspended: bool,
-    pub(crate) is_configured: bool,
     /// The key of the site's variables, or why they cannot be read.
     pub(crate) variables: Result<String, String>,
     /// For a site: what the fleet still rolls out, even if the site may not begin with it now.
@@ -278,15 +273,6 @@ impl Status {
     /// Whether the update in progress applies the running release again.
     pub(crate) fn is_repeat(&self) -> bool {
         self.current.is_some() && self.next.is_some() && self.fallback().is_none()
-    }
-
-    /// Whether a bundle replaces the running one at once and for good: neither has a version, and nobody has configured
-    /// the Release.
-    pub(crate) fn is_direct(&self, bundle: &Bundle) -> bool {
-        let is_plain = |bundle: &Bundle| bundle.version == UNVERSIONED && bundle.origin == Origin::File;
-        !self.configured
-            && is_plain(bundle)
-            && self.current.as_ref().is_none_or(|current| is_plain(&current.bundle))
     }
 
     /// Whether an update has begun to change what runs.
@@ -349,7 +335,6 @@ impl Status {
     /// The part of [`Self::plan`] that sites share. They have their own rule for which rejections are outdated.
     fn plan_update(&mut self, desired: &Desired, now: Timestamp) -> Vec<PendingEvent> {
         self.expire_rejections(desired.generation, now);
-        self.configured = desired.is_configured;
         self.variables_error = desired.variables.clone().err();
         let revision = desired.variables.as_ref().ok().and_then(|variables| self.choose(variables, desired));
         if self.next.as_ref().is_some_and(|next| self.is_obsolete(next, revision.as_ref(), desired)) {

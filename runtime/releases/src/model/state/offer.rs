@@ -78,7 +78,6 @@ impl Status {
         let mut failures = self.failed.iter().filter(|failure| failure.variables.is_none());
         if let Some(failure) = failures.find(|failure| failure.digest == bundle.digest)
             && !is_running
-            && !self.is_direct(&bundle)
             && permission != Permission::Any
         {
             return Err(OfferError::FailedBefore {

@@ -157,13 +157,8 @@ impl Status {
             needs_trial || self.current.as_ref().is_none_or(|current| current.bundle.digest != bundle.digest)
         };
         self.available = wanted.map(|wanted| wanted.bundle).filter(is_new);
-        let desired = Desired {
-            generation,
-            suspended: assignment.is_suspended,
-            is_configured: true,
-            variables: Ok(variables),
-            in_rollout,
-        };
+        let desired =
+            Desired { generation, suspended: assignment.is_suspended, variables: Ok(variables), in_rollout };
         let is_first = self.current.is_none();
         events.extend(self.plan_update(&desired, now));
         self.is_unproven |= is_first && self.current.is_some();

@@ -5,6 +5,7 @@ use tokio::time::Instant;
 use super::rejection::REJECTION_TTL;
 use super::*;
 use crate::model::health::{Exit, Restarts, Sample};
+use crate::model::package::UNVERSIONED;
 
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
@@ -23,13 +24,7 @@ fn offer(status: &mut Status, version: &str) -> Result<(), OfferError> {
 }
 
 fn desired(variables: &str) -> Desired {
-    Desired {
-        generation: 0,
-        suspended: false,
-        is_configured: false,
-        variables: Ok(variables.into()),
-        in_rollout: None,
-    }
+    Desired { generation: 0, suspended: false, variables: Ok(variables.into()), in_rollout: None }
 }
 
 /// Runs until nothing is left to do, or a first release is overdue. Returns the steps, and the reasons of the events.
@@ -46,7 +41,6 @@ fn run(status: &mut Status, variables: &str, fails_at: Option<Step>) -> (Vec<Ste
             Step::Preparing if next.stage == Stage::Cleaning => Report::Done,
             step if Some(step) == fails_at => Report::Failed("it broke".into()),
             Step::Preparing => Report::Prepared(Naming::Pinned, BTreeSet::new()),
-            Step::Applying if status.is_direct(&next.revision.bundle) => Report::Replaced,
             Step::Waiting => Report::Cleared(Box::default()),
             _ => Report::Done,
         };
@@ -256,19 +250,16 @@ fn an_adopted_bundle_is_applied_as_it_is_and_never_removed() {
 }
 
 #[test]
-fn without_versions_and_a_spec_a_bundle_replaces_the_last_one_even_if_it_never_gets_ready() {
+fn bundles_without_a_version_replace_each_other_and_a_bad_one_is_rolled_back() {
     let file = |digest: &str| Bundle { digest: digest.into(), ..bundle(UNVERSIONED, Origin::File) };
     let mut status = Status::default();
-    for digest in ["a", "b", "a"] {
+    for (digest, fails_at, running) in
+        [("a", None, "a"), ("b", Some(Step::Verifying), "a"), ("c", None, "c"), ("a", None, "a")]
+    {
         status.offer(file(digest), Permission::Newer).unwrap();
-        status.plan(&desired(""), NOW);
-        let (steps, _) = run(&mut status, "", Some(Step::Verifying));
-        assert_eq!(steps.last(), Some(&Step::Verifying));
-        assert_eq!(status.current.as_ref().unwrap().bundle.digest, digest);
+        run(&mut status, "", fails_at);
+        assert_eq!(status.current.as_ref().unwrap().bundle.digest, running);
     }
-    assert!(!status.is_direct(&bundle("1", Origin::File)));
-    status.plan(&Desired { is_configured: true, ..desired("") }, NOW);
-    assert!(!status.is_direct(&file("c")));
 }
 
 /// Takes the available bundle to its switch.

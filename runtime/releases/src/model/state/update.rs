@@ -185,8 +185,6 @@ pub(crate) enum Report {
     Held(String),
     /// The nodes have the images; with the plain names of those that are to be pinned.
     Prepared(Naming, BTreeSet<String>),
-    /// A direct update has applied its objects, and deleted the old ones.
-    Replaced,
     /// Nodes and cluster may have changed during the wait.
     Stale,
     /// Nothing delays the switch.
