@@ -12,7 +12,7 @@ use super::scaling;
 use crate::api::Release;
 use crate::api::error::ReleaseError;
 use crate::api::inventory::{applied, object_error, targets};
-use crate::leader::plan::{GROUPS, reads_at_start, with_refresh};
+use crate::leader::plan::{groups, reads_at_start, with_refresh};
 use crate::model::package::Rendering;
 use crate::model::state::PendingEvent;
 use crate::model::workloads::{describe, is_job, text};
@@ -197,7 +197,7 @@ async fn record_baselines(release: &Release, objects: &[Value]) -> Result<(), Re
             continue;
         }
         let mut patch = json!({});
-        pod_settings::request(&mut patch, &GROUPS);
+        pod_settings::request(&mut patch, groups(object));
         match release.applier.patch(&target, &patch).await {
             // A policy may refuse the old object, which the release is about to mend.
             Err(error) if error.is_refusal() => {}

@@ -39,7 +39,7 @@ pub(super) use self::change::{Change, apply_all};
 pub(super) use self::claims::{has_claim, mounts, name_of, ordinal};
 pub(super) use self::hooks::HOOKS_ID;
 pub(super) use self::look::{Look, ReadyPods, Workload};
-pub(super) use self::settings::{GROUPS, reads_at_start, with_refresh};
+pub(super) use self::settings::{groups, reads_at_start, with_refresh};
 pub(super) use self::supply::{Supply, orders};
 use self::turn::{Flow, Stop, TRIAL_PAUSE, Turn, attempt};
 pub(super) use self::turn::{MIN_PAUSE, Memory, Situation, max_pause};
