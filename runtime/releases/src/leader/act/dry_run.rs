@@ -1,6 +1,7 @@
 //! Checks a release's objects without changing anything, also those that need a namespace or a definition which the
 //! release itself brings.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use sampan_api::cause::Cause;
@@ -10,7 +11,7 @@ use sampan_manifests::{Applier, ApplyError};
 use serde_json::Value;
 
 use crate::api::inventory::object_error;
-use crate::leader::plan::{Fault, FaultKind};
+use crate::leader::plan::{Fault, FaultKind, displaced, exclusive};
 use crate::model::package::Rendering;
 use crate::model::workloads::{describe, text};
 
@@ -21,8 +22,8 @@ const NEEDED_BY_PODS: [(&str, Cause); 3] = [
     ("RuntimeClass", Cause::RuntimeClassNotFound),
 ];
 
-/// Checks the objects and the hooks of a version.
-pub(super) async fn check(applier: &Applier, version: &Rendering) -> Result<(), Fault> {
+/// Checks the objects and the hooks of a version that replaces `previous`.
+pub(super) async fn check(applier: &Applier, version: &Rendering, previous: &Rendering) -> Result<(), Fault> {
     let objects: Vec<&Value> = version.objects.iter().chain(&version.hooks).collect();
     // Definitions are large, so only those that have objects here are read.
     let kinds: BTreeSet<&str> = objects.iter().map(|object| text(object, "/kind")).collect();
@@ -32,6 +33,7 @@ pub(super) async fn check(applier: &Applier, version: &Rendering) -> Result<(), 
         .filter(|definition| kinds.contains(text(definition, "/spec/names/kind")))
         .filter_map(|definition| Definition::read(definition))
         .collect();
+    let freed: BTreeSet<String> = displaced(version, previous).into_iter().flat_map(exclusive).collect();
     let mut new_namespaces = Vec::new();
     for namespace in objects.iter().copied() {
         if text(namespace, "/kind") == "Namespace" {
@@ -50,6 +52,7 @@ pub(super) async fn check(applier: &Applier, version: &Rendering) -> Result<(), 
             }
             continue;
         }
+        let object = &*without_freed(object, &freed);
         let checked = if new_namespaces.iter().any(|name| name == text(object, "/metadata/namespace")) {
             check_in_default_namespace(applier, object).await
         } else if sampan_bundle::Hook::of(object).is_some() {
@@ -64,6 +67,21 @@ pub(super) async fn check(applier: &Applier, version: &Rendering) -> Result<(), 
         }
     }
     Ok(())
+}
+
+/// A Service that takes over node ports or an address is checked without any, since another one still has them.
+fn without_freed<'a>(object: &'a Value, freed: &BTreeSet<String>) -> Cow<'a, Value> {
+    let mut object = Cow::Borrowed(object);
+    if text(&object, "/kind") != "Service" || exclusive(&object).is_disjoint(freed) {
+        return object;
+    }
+    if let Some(spec) = object.to_mut().get_mut("spec").and_then(Value::as_object_mut) {
+        spec.remove("clusterIP");
+        spec.remove("clusterIPs");
+        let ports = spec.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten();
+        ports.filter_map(Value::as_object_mut).for_each(|port| drop(port.remove("nodePort")));
+    }
+    object
 }
 
 /// Adds the field and its value to the refusal of a quantity, for which Kubernetes' words name neither.

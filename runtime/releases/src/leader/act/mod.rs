@@ -235,7 +235,7 @@ impl<'a> Shell<'a> {
                     release.put(variables).await?;
                 }
             }
-            Effect::DryRun(version) => dry_run::check(applier, version).await?,
+            Effect::DryRun(version, previous) => dry_run::check(applier, version, previous).await?,
             Effect::Stamp(version, stage) => {
                 let site = release.site_name().unwrap_or_default();
                 stamp_version(applier, site, &release.name, version, *stage).await?;
@@ -249,6 +249,7 @@ impl<'a> Shell<'a> {
                 let path = format!("/api/v1/namespaces/{}", at.site.map_or("", |(namespace, _)| namespace));
                 applier.request(Method::PATCH, &path, Some(&patch)).await?;
             }
+            Effect::Displace(version, previous) => objects::displace(release, version, previous).await?,
             Effect::Apply(version, Applying::Again) => {
                 objects::restore(release, &version.objects, &[]).await?
             }

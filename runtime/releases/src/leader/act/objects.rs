@@ -12,7 +12,7 @@ use super::scaling;
 use crate::api::Release;
 use crate::api::error::ReleaseError;
 use crate::api::inventory::{applied, object_error, targets};
-use crate::leader::plan::{groups, reads_at_start, with_refresh};
+use crate::leader::plan::{displaced, groups, reads_at_start, with_refresh};
 use crate::model::package::Rendering;
 use crate::model::state::PendingEvent;
 use crate::model::workloads::{describe, is_job, text};
@@ -181,6 +181,18 @@ pub(super) async fn prune(
         }
     }
     Ok(())
+}
+
+/// Prunes only those objects of the previous version that have what the new one needs.
+pub(super) async fn displace(
+    release: &Release,
+    version: &Rendering,
+    previous: &Rendering,
+) -> Result<(), ReleaseError> {
+    let leaving = displaced(version, previous);
+    let staying = previous.objects.iter().filter(|object| !leaving.contains(object));
+    let spared: Vec<Value> = staying.chain(&previous.hooks).cloned().collect();
+    prune(release, version, &spared, DataDeletion::Defer).await
 }
 
 /// Records the present settings of the live workloads that have no baseline yet, such as those that the release takes

@@ -116,12 +116,14 @@ pub(crate) enum Effect {
     CheckMemory(Bundle, Option<Bundle>),
     /// Records the variables as they were last read.
     StoreVariables,
-    /// Fails unless the API would accept all objects and hooks.
-    DryRun(Version),
+    /// Fails unless the API would accept all objects and hooks of the first version in place of the second.
+    DryRun(Version, Version),
     /// Records that the site has a version from now on.
     Stamp(String, stamps::Stage),
     /// Lets the nodes of a site that was ahead connect again.
     AdmitNodes,
+    /// Prunes those objects of the second version that the first one displaces.
+    Displace(Version, Version),
     /// Applies all objects but the Jobs.
     Apply(Version, Applying),
     /// Creates the Job at this position as a run.

@@ -5,6 +5,7 @@ use sampan_manifests::DataDeletion;
 use sampan_runs::Occasion;
 
 use super::action::{Applying, Effect, FaultKind, Query, Version};
+use super::displaced::displaced;
 use super::turn::{Flow, Milestone, Stop, Turn, failed};
 use super::{claims, jobs, trial};
 use crate::model::calls::install::Task;
@@ -39,6 +40,10 @@ pub(super) fn apply(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
 
 fn apply_objects(turn: &mut Turn<'_>, next: &Update, version: &Version, applying: Applying) -> Flow<()> {
     if !turn.has_reached(Milestone::Objects) {
+        let previous = turn.version(turn.at.status.fallback())?;
+        if !displaced(version, &previous).is_empty() {
+            turn.ensure(Effect::Displace(version.clone(), previous))?;
+        }
         turn.ensure(Effect::Apply(version.clone(), applying))?;
         turn.reach(Milestone::Objects);
     }

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::action::{Effect, Query, Version};
 use super::change::Change;
+use super::displaced::exclusive;
 use super::touched;
 use super::turn::{Flow, Turn};
 use crate::model::package::Rendering;
@@ -140,7 +141,10 @@ fn missing<'a>(turn: &Turn<'a>, inputs: BTreeSet<Input>) -> Flow<&'a [Input]> {
 pub(super) fn check(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> {
     let version = turn.version(Some(revision))?;
     check_inputs(turn, &version)?;
-    turn.ensure(Effect::DryRun(version.clone()))?;
+    // Few versions have anything to displace, and the others spare the memory for a second one.
+    let may_displace = version.objects.iter().any(|object| !exclusive(object).is_empty());
+    let previous = if may_displace { turn.version(turn.at.status.fallback())? } else { Version::default() };
+    turn.ensure(Effect::DryRun(version.clone(), previous))?;
     if !version.undefined.is_empty() {
         let message =
             format!("these variables have no value, and are empty: {}", version.undefined.join(", "));

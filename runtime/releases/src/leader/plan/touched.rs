@@ -11,7 +11,7 @@ use crate::model::workloads::{is_job, items, namespace_of, pod_specs, text};
 /// The kinds that pods name, and that reach them without a change of their own spec.
 const INPUT_KINDS: [&str; 3] = ["ConfigMap", "Secret", "PersistentVolumeClaim"];
 
-fn is_namesake(one: &Value, other: &Value) -> bool {
+pub(super) fn is_namesake(one: &Value, other: &Value) -> bool {
     ["/kind", "/metadata/name", "/metadata/namespace"].iter().all(|at| text(one, at) == text(other, at))
 }
 

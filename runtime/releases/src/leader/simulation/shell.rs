@@ -240,6 +240,7 @@ impl Simulation {
             Effect::CheckMemory(..)
             | Effect::StoreVariables
             | Effect::DryRun(..)
+            | Effect::Displace(..)
             | Effect::DeletePods(_)
             | Effect::ReplaceStuckPods(_)
             | Effect::CompleteScaling(_)
