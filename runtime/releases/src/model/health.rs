@@ -2,7 +2,7 @@
 //!
 //! What is ready is defined by `sampan-readiness`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sampan_readiness::trial::{Observation, Outcome, Trial};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::model::workloads::{Bindings, images_for, is, items, text};
+use crate::model::workloads::{Bindings, images_for, is, items, text, uncordoned};
 
 /// How long a new leader waits before it holds pods against a release: they restart with their machine.
 pub(crate) const GRACE: Duration = Duration::from_secs(120);
@@ -32,7 +32,7 @@ pub(crate) struct Sample {
     pub(crate) fault: Option<String>,
     /// One that cannot be judged because of a node.
     pub(crate) delay: Option<String>,
-    /// One whose pods wait for a peer that is away.
+    /// One whose pods wait for a peer that is away, or for a drained node.
     pub(crate) absent_peer: Option<String>,
     /// Whether one is not ready for another reason than that.
     pub(crate) has_other_cause: bool,
@@ -93,6 +93,8 @@ pub(crate) enum Culprit {
     Release,
     /// Its pods wait for nothing but a peer that is away.
     Peer,
+    /// Its pods wait for a node that somebody has cordoned, with this state. That may last for any time.
+    Drain(String),
     /// A node in this state keeps it from being judged.
     Node(String),
     /// It runs on all healthy nodes, and the others must not delay the verdict.
@@ -109,13 +111,15 @@ pub(crate) fn node_problem(node: &Value) -> Option<String> {
     Some(format!("node {} is {state}", text(node, "/metadata/name")))
 }
 
-/// Judges a live object that is not ready. `revision` is the hash of a DaemonSet's newest revision.
+/// Judges a live object that is not ready. `revision` is the hash of a DaemonSet's newest revision, and `homes` are the nodes
+/// with the claims of its unscheduled pods.
 pub(crate) fn blame(
     object: &Value,
     bindings: &Bindings,
     pods: &[Value],
     nodes: &[Value],
     revision: Option<&str>,
+    homes: &BTreeSet<String>,
 ) -> Culprit {
     if sampan_readiness::waits_for_peer(object, pods) {
         return Culprit::Peer;
@@ -128,12 +132,17 @@ pub(crate) fn blame(
     };
     let (disturbed, healthy): (Vec<_>, Vec<_>) =
         nodes.iter().filter(concerns).partition(|node| node_problem(node).is_some());
-    // No release can help it that all its nodes are drained.
-    let is_cordoned = |node: &&Value| node.pointer("/spec/unschedulable") == Some(&Value::Bool(true));
-    let is_homeless = healthy.is_empty() && pods.iter().all(|pod| text(pod, "/spec/nodeName").is_empty());
-    let cordoned = nodes.iter().find(is_cordoned).filter(|_| is_homeless && !pods.is_empty());
-    let cordoned = cordoned.map(|node| format!("node {} is cordoned", text(node, "/metadata/name")));
-    let Some(state) = disturbed.into_iter().find_map(node_problem).or(cordoned) else {
+    // No release can help it that the nodes for its pods are drained.
+    let would_fit = |node: &&Value| uncordoned(node).is_some_and(|node| concerns(&&node));
+    let has_unscheduled = pods.iter().any(is_unscheduled);
+    let cordoned: Vec<&Value> =
+        if has_unscheduled { nodes.iter().filter(would_fit).collect() } else { Vec::new() };
+    let is_needed = |node: &&&Value| healthy.is_empty() || homes.contains(text(node, "/metadata/name"));
+    let describe = |node: &&Value| format!("node {} is cordoned", text(node, "/metadata/name"));
+    let drained = cordoned.iter().find(is_needed).map(describe).map(Culprit::Drain);
+    // Another node may have room for the pod, so the version may be at fault too.
+    let state = disturbed.into_iter().find_map(node_problem).or(cordoned.first().map(describe));
+    let Some(excuse) = drained.or(state.map(Culprit::Node)) else {
         return Culprit::Release;
     };
     let pod_on = |node: &Value, wanted: &dyn Fn(&Value) -> bool| {
@@ -151,8 +160,13 @@ pub(crate) fn blame(
     } else if !healthy.is_empty() && healthy.iter().all(|node| pod_on(node, &is_updated)) {
         Culprit::Nobody
     } else {
-        Culprit::Node(state)
+        excuse
     }
+}
+
+/// Whether a pod waits for the scheduler.
+pub(crate) fn is_unscheduled(pod: &Value) -> bool {
+    text(pod, "/spec/nodeName").is_empty()
 }
 
 /// Keeps a release from looking ready between two crashes.
@@ -483,16 +497,38 @@ mod tests {
             let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
             let object = json!({"apiVersion": "apps/v1", "kind": kind, "spec": spec});
             let revision = (kind == "DaemonSet").then_some("new");
-            assert_eq!(blame(&object, &unbound, &pods, &nodes, revision), expected, "{kind} {pods:?}");
-            assert_eq!(blame(&object, &unbound, &pods, &nodes[..1], revision), Culprit::Release);
-            if pods.len() == 1 && kind == "StatefulSet" {
-                let mut drained = nodes[0].clone();
-                drained["spec"] = json!({"unschedulable": true});
-                assert_eq!(
-                    blame(&object, &unbound, &pods, &[drained], None),
-                    Culprit::Node("node a is cordoned".to_owned())
-                );
-            }
+            assert_eq!(
+                blame(&object, &unbound, &pods, &nodes, revision, &BTreeSet::new()),
+                expected,
+                "{kind} {pods:?}"
+            );
+            assert_eq!(
+                blame(&object, &unbound, &pods, &nodes[..1], revision, &BTreeSet::new()),
+                Culprit::Release
+            );
+        }
+    }
+
+    #[test]
+    fn a_drain_excuses_the_pods_that_it_has_left_without_a_node() {
+        let node = |name: &str, is_cordoned: bool| {
+            let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+            json!({"metadata": {"name": name}, "spec": {"unschedulable": is_cordoned}, "status": status})
+        };
+        let state = || "node a is cordoned".to_owned();
+        for (selector, has_second_node, home, expected) in [
+            (json!({}), false, "", Culprit::Drain(state())),
+            (json!({}), true, "a", Culprit::Drain(state())),
+            (json!({}), true, "", Culprit::Node(state())),
+            (json!({"no": "node"}), false, "a", Culprit::Release),
+        ] {
+            let template = json!({"spec": {"nodeSelector": selector, "containers": [{"image": "app"}]}});
+            let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
+            let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": spec});
+            let mut nodes = vec![node("a", true)];
+            nodes.extend(has_second_node.then(|| node("b", false)));
+            let homes = BTreeSet::from([home.to_owned()]);
+            assert_eq!(blame(&object, &Bindings::new(), &[json!({})], &nodes, None, &homes), expected);
         }
     }
 }

@@ -123,6 +123,17 @@ pub(crate) fn images_for(
     images
 }
 
+/// A cordoned node as it would be otherwise; `None` for any other.
+pub(crate) fn uncordoned(node: &Value) -> Option<Value> {
+    if node.pointer("/spec/unschedulable") != Some(&Value::Bool(true)) {
+        return None;
+    }
+    let taints = Vec::from_iter(items(node, "/spec/taints").iter().filter(|it| text(it, "/key") != CORDONED));
+    let mut node = node.clone();
+    *node.get_mut("spec")? = json!({"taints": taints});
+    Some(node)
+}
+
 /// Whether a pod may run on a node, by what does not change from moment to moment.
 fn fits(kind: &str, spec: &Value, node: &Value) -> bool {
     let name = text(node, "/metadata/name");

@@ -1,16 +1,18 @@
 //! Reads a release's live workloads, their pods and their logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use kube::api::{Api, LogParams};
+use sampan_api::meta::ObjectMeta;
 use sampan_manifests::Target;
 use sampan_manifests::inspect::Inspector;
 use sampan_readiness::{owns, pod_readiness, pod_selector, readiness};
 use sampan_rollout::node_call;
 use sampan_util::error::chain;
+use sampan_volumes::names::VOLUME_NODE;
 use serde_json::{Value, json};
 
 use crate::api::error::ReleaseError;
@@ -53,8 +55,15 @@ pub(super) async fn look(
                 };
                 let bindings = Box::pin(release.bindings(std::slice::from_ref(&workload.live))).await?;
                 let revision = newest_revision(release, target, &workload.live).await?;
-                let culprit =
-                    health::blame(&workload.live, &bindings, &workload.pods, nodes, revision.as_deref());
+                let homes = homes(release, &workload.pods).await?;
+                let culprit = health::blame(
+                    &workload.live,
+                    &bindings,
+                    &workload.pods,
+                    nodes,
+                    revision.as_deref(),
+                    &homes,
+                );
                 Look::of(target, workload, culprit)
             }
         };
@@ -76,6 +85,30 @@ pub(super) async fn workload(release: &Release, target: &Target) -> Result<Optio
     let mut pods = selected(release, "/api/v1", "pods", target, &live).await?;
     pods.retain(|pod| owns(&live, pod) && pod.pointer("/metadata/deletionTimestamp").is_none());
     Ok(Some(Workload { live, pods }))
+}
+
+/// The nodes that have the claims of unscheduled pods.
+async fn homes(release: &Release, pods: &[Value]) -> Result<BTreeSet<String>, ReleaseError> {
+    let get = async |path: String| optional(release.applier.request(http::Method::GET, &path, None).await);
+    let mut claims = BTreeSet::new();
+    for pod in pods.iter().filter(|pod| health::is_unscheduled(pod)) {
+        let names = items(pod, "/spec/volumes").iter().map(|it| text(it, "/persistentVolumeClaim/claimName"));
+        claims.extend(
+            names.filter(|name| !name.is_empty()).map(|name| (text(pod, "/metadata/namespace"), name)),
+        );
+    }
+    let mut nodes = BTreeSet::new();
+    for (namespace, name) in claims {
+        let claim =
+            get(format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{}", escape(name))).await?;
+        let volume = claim.as_ref().map_or("", |claim| text(claim, "/spec/volumeName"));
+        if volume.is_empty() {
+            continue;
+        }
+        let volume = get(format!("/api/v1/persistentvolumes/{}", escape(volume))).await?.unwrap_or_default();
+        nodes.extend(ObjectMeta::of(&volume).annotation(VOLUME_NODE).map(str::to_owned));
+    }
+    Ok(nodes)
 }
 
 /// The objects of a resource that a workload's selector matches.

@@ -110,6 +110,10 @@ pub(super) fn run(turn: &mut Turn<'_>, next: &Update, progress: &Hooks, version:
                 unready.unwrap_or_else(|| (format!("{target}: it has not ended"), Culprit::Release));
             match (state, culprit) {
                 (Readiness::Failed(_), _) => Report::Failed(why),
+                (_, Culprit::Drain(node)) => {
+                    let drained = Sample { absent_peer: Some(format!("{why}; {node}")), ..Sample::default() };
+                    trial::observe(turn, next, drained, Duration::ZERO)
+                }
                 (_, Culprit::Node(node)) => {
                     let delayed = Sample { delay: Some(format!("{why}; {node}")), ..Sample::default() };
                     trial::observe(turn, next, delayed, Duration::ZERO)

@@ -120,6 +120,7 @@ pub(super) fn sample(turn: &mut Turn<'_>, watched: &Watched, excused: &Excused) 
             Culprit::Release if counts => (&mut sample.fault, why.clone()),
             Culprit::Release if is_awaited && !is_final => (&mut sample.bystander, why.clone()),
             Culprit::Peer if counts => (&mut sample.absent_peer, why.clone()),
+            Culprit::Drain(state) if counts => (&mut sample.absent_peer, format!("{why}; {state}")),
             Culprit::Node(state) if counts => (&mut sample.delay, format!("{why}; {state}")),
             _ => (&mut sample.unready, why.clone()),
         };

@@ -52,7 +52,7 @@ impl Simulation {
         let culprit = if sampan_readiness::readiness(&live, &[]).is_ready() {
             Culprit::Nobody
         } else {
-            health::blame(&live, &Bindings::default(), &[], &[self.node_object()], None)
+            health::blame(&live, &Bindings::default(), &[], &[self.node_object()], None, &BTreeSet::new())
         };
         Look::of(target, Workload { live, pods: Vec::new() }, culprit)
     }
