@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sampan_readiness::trial::{Observation, Outcome, Trial};
-use sampan_readiness::{Readiness, owns, pod_readiness, pod_selector, readiness};
+use sampan_readiness::{
+    Readiness, has_failing_calls, owns, pod_readiness, pod_selector, readiness, runtime_readiness,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -91,6 +93,8 @@ impl Restarts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Culprit {
     Release,
+    /// The same, but all that is wrong is that the calls of its pods keep failing.
+    Calls,
     /// Its pods wait for nothing but a peer that is away.
     Peer,
     /// Its pods wait for a node that somebody has cordoned, with this state. That may last for any time.
@@ -123,6 +127,11 @@ pub(crate) fn blame(
 ) -> Culprit {
     if sampan_readiness::waits_for_peer(object, pods) {
         return Culprit::Peer;
+    }
+    let mut unready = pods.iter().filter(|pod| !pod_readiness(pod).is_ready()).peekable();
+    let has_only_failing_calls = |pod: &Value| has_failing_calls(pod) && runtime_readiness(pod).is_ready();
+    if unready.peek().is_some() && unready.all(has_only_failing_calls) {
+        return Culprit::Calls;
     }
     let kind = text(object, "/kind");
     // Other objects may depend on a pod anywhere.

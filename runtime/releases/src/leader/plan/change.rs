@@ -51,6 +51,8 @@ pub(crate) enum Change {
     Readiness(Option<String>),
     /// The same if its pods wait for nothing but peers that are away.
     AbsentPeer(Option<String>),
+    /// The object with this name, which was broken before the switch, works.
+    Recovered(String),
     /// Another look during the probation.
     Supervise(Box<Sample>, ProbationInterval, ProbationLimits),
     /// A node has gone back from the release on probation, for this reason.
@@ -108,6 +110,7 @@ impl Change {
                 status.awaits_peer = matches!(self, Self::AbsentPeer(Some(_)));
                 return status.follow_readiness(unready.clone());
             }
+            Self::Recovered(name) => status.end_exemption(name),
             Self::Supervise(sample, lap, limits) => return status.supervise(sample, *lap, *limits, now),
             Self::WentBack(why) => return status.break_probation(why, now),
         }

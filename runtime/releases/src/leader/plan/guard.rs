@@ -43,7 +43,8 @@ pub(super) fn arm(turn: &mut Turn<'_>, version: &Version, previous: &Version, sw
     for (object, target) in objects.iter().zip(turn.targets(version)?) {
         let Some(target) = target else { continue };
         let name = exempt_name(target);
-        if affects_readiness(target) && !switch.exempt.contains(&name) && !switch.unchanged.contains(&name) {
+        let excused = [&switch.exempt, &switch.unchanged, &switch.tolerance.failing_calls];
+        if affects_readiness(target) && !excused.iter().any(|names| names.contains(&name)) {
             judged.insert(name_of(object));
         }
         if text(object, "/kind") == "Service" && !service::needs_no_pods(object) {

@@ -12,7 +12,7 @@ use crate::model::workloads::{is, text};
 
 /// Kinds that are always ready, and may be large.
 const ALWAYS_READY_KINDS: [&str; 3] = ["ConfigMap", "Secret", "CustomResourceDefinition"];
-/// A workload counts as broken for so long after a crash: between two crashes it may look ready.
+/// A workload counts as broken for so long after a repeated crash: between two crashes it may look ready.
 const AFTER_CRASH: Duration = Duration::from_secs(600);
 
 /// The UIDs of the pods that are said to be ready, by their nodes.
@@ -97,7 +97,7 @@ impl Look {
         }
         for pod in &workload.pods {
             let restarts = Restarts::of(pod);
-            if restarts.last == Exit::Crash {
+            if restarts.last == Exit::Crash && restarts.count > 1 {
                 let ended = health::last_exit(pod)
                     .and_then(|exit| sampan_api::time::parse(text(exit, "/finishedAt")));
                 look.last_crash = look.last_crash.max(ended);
@@ -108,11 +108,16 @@ impl Look {
         look
     }
 
-    /// Whether the object exists and is not ready, or one of its containers has crashed lately.
+    /// Whether the object exists and is not ready, or one of its containers has crashed again lately.
     pub(super) fn is_broken(&self, now: Timestamp) -> bool {
         let has_crashed =
             self.last_crash.is_some_and(|ended| sampan_clock::elapsed(ended, now) < AFTER_CRASH);
         self.presence != Presence::Missing && (self.unready.is_some() || has_crashed)
+    }
+
+    /// Whether this is to blame for an object that exists and is not ready.
+    pub(super) fn blames(&self, culprit: &Culprit) -> bool {
+        self.presence == Presence::Present && self.unready.as_ref().is_some_and(|(_, found)| found == culprit)
     }
 
     pub(super) fn live_job(&self) -> Option<&Value> {

@@ -59,8 +59,12 @@ fn look(turn: &mut Turn<'_>) -> Flow<()> {
         turn.memory.stage.reached.remove(&Milestone::Images);
     }
 
-    let ignored = status.probation.as_ref().map(|probation| probation.exempt.clone()).unwrap_or_default();
-    let mut sample = trial::sample(turn, &watched, &Excused { ignored, ..Excused::default() })?;
+    let excused = status.probation.as_ref().map(|probation| Excused {
+        ignored: probation.exempt.clone(),
+        tolerance: probation.tolerance.clone(),
+        ..Excused::default()
+    });
+    let mut sample = trial::sample(turn, &watched, &excused.unwrap_or_default())?;
     if sample.unready.is_none() && !status.served.is_empty() {
         sample.fault = turn.inspect(&watched.targets, Depth::Objects)?.regression(&status.served);
         sample.unready.clone_from(&sample.fault);

@@ -15,7 +15,7 @@ use super::turn::{Flow, MAX_CHECK_AGE, Turn, attempt, pending};
 use super::{claims, copies, guard, hooks, jobs, trial};
 use crate::model::calls::guard::Progress;
 use crate::model::calls::install::Task;
-use crate::model::state::{Hooks, Naming, Report, Undo, Update};
+use crate::model::state::{Hooks, Naming, Report, Tolerance, Undo, Update};
 
 /// The version that comes back, once its images have their names again.
 fn previous(turn: &Turn<'_>, next: &Update) -> Flow<Version> {
@@ -82,7 +82,8 @@ pub(super) fn restore(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let mut targets = trial::begin(turn, revision)?.targets.clone();
     targets.retain(|target| !target.is("batch", "Job"));
     turn.ensure(Effect::ReplaceStuckPods(targets.clone()))?;
-    let excused = Excused { ignored: next.untouched(), ..Excused::default() };
+    let tolerance = Tolerance { failing_calls: next.tolerance.failing_calls.clone(), ..Tolerance::default() };
+    let excused = Excused { ignored: next.untouched(), tolerance, ..Excused::default() };
     let sample = trial::sample(turn, &Watched { targets, ..Watched::default() }, &excused)?;
     let shortfall = match trial::observe(turn, next, sample, Duration::ZERO) {
         // Nothing follows from a verdict on this version, and the next one must not wait.

@@ -2,6 +2,7 @@
 //! the verdict and a rollback need to know about the time before.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use sampan_api::phases::ReleaseReason;
 use sampan_kinds::window::Window;
@@ -14,9 +15,13 @@ use super::look::{affects_readiness, exempt_name};
 use super::trial::Excused;
 use super::turn::{Flow, MAX_CHECK_AGE, SITE_PAUSE, Situation, Turn, pending};
 use super::{catch_up, copies, guard, holds, jobs, touched};
+use crate::model::health::Culprit;
 use crate::model::serving::{Baseline, Depth};
 use crate::model::state::{Basis, Report, Switch, Update, elapsed};
 use crate::model::workloads::{images_for, is, text};
+
+/// How long the switch waits for a workload that it may break, and that is not ready. A check lasts longer.
+const RECOVERY_WAIT: Duration = Duration::from_secs(40);
 
 pub(super) fn wait(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let Situation { status, now, .. } = turn.at;
@@ -120,6 +125,7 @@ fn prepare(turn: &mut Turn<'_>, version: &Version, previous: &Version, changed: 
         post_hooks,
         exempt: excused.ignored,
         unchanged: excused.awaited,
+        tolerance: excused.tolerance,
         baseline: baseline(turn, version, (previous, changed), found)?,
         runs,
         basis: if trace == Trace::Data { Basis::RecoveredData } else { Basis::Objects },
@@ -137,26 +143,39 @@ fn excuse(
 ) -> Flow<Excused> {
     let affected = touched::affected(version, previous, changed);
     let jobs = jobs::of(turn, version);
-    let mut unchanged = Vec::new();
+    let mut judged = Vec::new();
     for (position, target) in turn.targets(version)?.iter().enumerate() {
-        let job = jobs.iter().find(|job| job.position == position);
-        let is_changed =
-            changed.get(position) != Some(&false) || job.is_some_and(|job| jobs::is_requested(runs, job));
-        if let Some(target) = target.as_ref().filter(|target| affects_readiness(target) && !is_changed) {
-            unchanged.push((target.clone(), job, affected.get(position) == Some(&true)));
-        }
+        judged.extend(
+            target.iter().filter(|target| affects_readiness(target)).map(|target| (position, target)),
+        );
     }
 
-    let targets: Vec<Target> = unchanged.iter().map(|(target, ..)| target.clone()).collect();
+    let targets: Vec<Target> = judged.iter().map(|(_, target)| Target::clone(target)).collect();
+    let has_fallback = turn.at.status.fallback().is_some();
+    let may_wait = has_fallback && turn.age() < RECOVERY_WAIT.min(turn.at.spec.ready_timeout());
     let mut excused = Excused::default();
-    for ((target, job, is_affected), look) in unchanged.into_iter().zip(turn.looks(&targets)?) {
+    for ((position, target), look) in judged.into_iter().zip(turn.looks(&targets)?) {
+        let name = exempt_name(target);
+        if look.blames(&Culprit::Calls) {
+            excused.tolerance.failing_calls.insert(name.clone());
+        }
+        let job = jobs.iter().find(|job| job.position == position);
+        if changed.get(position) != Some(&false) || job.is_some_and(|job| jobs::is_requested(runs, job)) {
+            continue;
+        }
+        let is_affected = affected.get(position) == Some(&true);
+        if is_affected && may_wait && look.blames(&Culprit::Release) {
+            // A probe that happens to fail now must not excuse what a migration then does to the workload.
+            return pending(format!("{target} is not ready, and gets a moment to recover"));
+        }
         let is_broken =
             job.map_or_else(|| look.is_broken(turn.at.now), |job| jobs::is_broken(runs, job, look));
         if is_broken {
-            excused.ignored.insert(exempt_name(&target));
-        } else if !is_affected && turn.at.status.fallback().is_some() {
+            excused.tolerance.until_ready.extend(is_affected.then(|| name.clone()));
+            excused.ignored.insert(name);
+        } else if !is_affected && has_fallback {
             // Without another version to go back to, the verdict is on the whole application.
-            excused.awaited.insert(exempt_name(&target));
+            excused.awaited.insert(name);
         }
     }
     Ok(excused)

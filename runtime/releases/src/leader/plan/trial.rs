@@ -17,7 +17,7 @@ use crate::model::calls::guard::Progress;
 use crate::model::calls::install::Task;
 use crate::model::health::{Culprit, Limits, Sample, TimedTrial, Verdict};
 use crate::model::serving::Depth;
-use crate::model::state::{Report, Revision, Update};
+use crate::model::state::{Report, Revision, Tolerance, Update};
 
 /// After this time a node that answers has received the objects of a switch.
 const DELIVERY_TIME: Duration = Duration::from_secs(10);
@@ -28,6 +28,7 @@ pub(super) struct Excused {
     pub(super) ignored: BTreeSet<String>,
     /// These may still get ready.
     pub(super) awaited: BTreeSet<String>,
+    pub(super) tolerance: Tolerance,
 }
 
 pub(super) fn watched(turn: &Turn<'_>, version: &Version) -> Flow<Watched> {
@@ -111,13 +112,22 @@ pub(super) fn sample(turn: &mut Turn<'_>, watched: &Watched, excused: &Excused) 
             Some(inputs) => of_job(turn, &runs, target, inputs, look)?,
             None => of_object(look),
         };
+        if excused.tolerance.until_ready.contains(&name)
+            && shortfall.is_none()
+            && !look.is_broken(turn.at.now)
+        {
+            turn.changes.push(Change::Recovered(name.clone()));
+        }
         let Some(Shortfall { why, culprit, is_final }) = shortfall else { continue };
         if counts && is_final {
             sample.failed_job.get_or_insert_with(|| why.clone());
         }
         sample.has_other_cause |= !matches!(culprit, Culprit::Peer);
         let (cause, message) = match culprit {
-            Culprit::Release if counts => (&mut sample.fault, why.clone()),
+            Culprit::Calls if excused.tolerance.failing_calls.contains(&name) => {
+                (&mut sample.unready, why.clone())
+            }
+            Culprit::Release | Culprit::Calls if counts => (&mut sample.fault, why.clone()),
             Culprit::Release if is_awaited && !is_final => (&mut sample.bystander, why.clone()),
             Culprit::Peer if counts => (&mut sample.absent_peer, why.clone()),
             Culprit::Drain(state) if counts => (&mut sample.absent_peer, format!("{why}; {state}")),
@@ -172,7 +182,11 @@ pub(super) fn begin(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Arc<Watche
 pub(super) fn verify(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let watched = begin(turn, &next.revision)?;
     let min_ready = turn.at.spec.min_ready();
-    let excused = Excused { ignored: next.exempt.clone(), awaited: next.unchanged.clone() };
+    let excused = Excused {
+        ignored: next.exempt.clone(),
+        awaited: next.unchanged.clone(),
+        tolerance: next.tolerance.clone(),
+    };
     let sample = sample(turn, &watched, &excused)?;
     let restarts = sample.restarts.clone();
     let mut report = match sample.failed_job.clone() {

@@ -108,6 +108,7 @@ impl Status {
         next.post_hooks = switch.post_hooks;
         next.exempt.clone_from(&switch.exempt);
         next.unchanged.clone_from(&switch.unchanged);
+        next.tolerance.clone_from(&switch.tolerance);
         next.baseline.clone_from(&switch.baseline);
         next.basis = switch.basis;
         next.copy = switch.copy.as_ref().map(|copy| copy.name.clone());

@@ -42,7 +42,8 @@ pub(crate) use probation::{Probation, ProbationInterval, ProbationLimits, Probat
 pub(crate) use rollout::{Rollout, SiteCounts};
 pub(crate) use site::{Assignment, RevisionKey, SiteSummary, split_variables};
 pub(crate) use update::{
-    Basis, ClaimDirectory, DataCopy, Hooks, PeerWait, Report, Round, Stage, Step, Switch, Undo, Update,
+    Basis, ClaimDirectory, DataCopy, Hooks, PeerWait, Report, Round, Stage, Step, Switch, Tolerance, Undo,
+    Update,
 };
 
 /// The `status` of a Release.

@@ -8,7 +8,7 @@ use sampan_api::phases::ReleaseReason;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{PeerWait, PendingEvent, Revision, Stage, Status, Update, elapsed};
+use super::{PeerWait, PendingEvent, Revision, Stage, Status, Tolerance, Update, elapsed};
 use crate::model::health::{Exit, GRACE, Sample};
 
 /// So many crashes of one pod break a release.
@@ -32,6 +32,8 @@ pub(crate) struct Probation {
     /// The objects that this update has not touched.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) exempt: BTreeSet<String>,
+    #[serde(flatten)]
+    pub(crate) tolerance: Tolerance,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) copy: Option<String>,
     since: Timestamp,
@@ -123,6 +125,7 @@ impl Probation {
             fallback,
             snapshot,
             exempt,
+            tolerance: update.tolerance.clone(),
             copy: update.copy.clone(),
             since,
             interrupted,
@@ -218,6 +221,18 @@ impl Status {
         }
     }
 
+    /// Records that an object which was exempt until it is ready has been so.
+    pub(crate) fn end_exemption(&mut self, name: &str) {
+        let (exempt, tolerance) = match (&mut self.next, &mut self.probation) {
+            (Some(next), _) if next.has_switched() => (&mut next.exempt, &mut next.tolerance),
+            (_, Some(probation)) => (&mut probation.exempt, &mut probation.tolerance),
+            _ => return,
+        };
+        if tolerance.until_ready.remove(name) {
+            exempt.remove(name);
+        }
+    }
+
     /// Keeps what a restore has caused from counting against the running release: its pods may have to be compiled again, or
     /// wait for their data. Without the copies of its claims, which no backup has, a rollback would lead to a version
     /// that may not run on the data; so such a probation ends.
@@ -262,15 +277,21 @@ impl Status {
         let (Some(probation), Some(broken)) = (self.probation.take(), self.current.clone()) else {
             return Vec::new();
         };
-        let Probation { mut fallback, snapshot, exempt, copy, interrupted, keeps_tags, .. } = probation;
+        let Probation { mut fallback, snapshot, exempt, tolerance, copy, interrupted, keeps_tags, .. } =
+            probation;
         self.probation = interrupted.map(|earlier| *earlier);
         if !keeps_tags {
             // The plain names of these images have the broken release's content by now.
             fallback.pinned.extend(broken.pinned.iter().cloned());
         }
         self.previous.take_if(|previous| previous.digest == fallback.bundle.digest);
-        let update =
-            Update { snapshot, exempt, copy, ..Update::new(broken, Stage::Trial(PeerWait::None), now) };
+        let update = Update {
+            snapshot,
+            exempt,
+            tolerance,
+            copy,
+            ..Update::new(broken, Stage::Trial(PeerWait::None), now)
+        };
         (self.current, self.next, self.source_change) = (Some(fallback), Some(update.clone()), None);
         self.fail(&update, why, now)
     }

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use sampan_bundle::HookEvent;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Basis, Hooks, PeerWait, Revision, Round, Stage, Step, Undo, Update};
+use super::{Basis, Hooks, PeerWait, Revision, Round, Stage, Step, Tolerance, Undo, Update};
 use crate::model::health::Clock;
 use crate::model::serving::Baseline;
 
@@ -39,6 +39,8 @@ struct Stored {
     exempt: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     unchanged: BTreeSet<String>,
+    #[serde(flatten)]
+    tolerance: Tolerance,
     #[serde(default)]
     clock: Clock,
     #[serde(default)]
@@ -95,6 +97,7 @@ impl<'de> Deserialize<'de> for Update {
             post_hooks: stored.post_hooks,
             exempt: stored.exempt,
             unchanged: stored.unchanged,
+            tolerance: stored.tolerance,
             baseline: stored.baseline,
             basis: if stored.is_recovery { Basis::RecoveredData } else { Basis::Objects },
             copy: stored.copy,
@@ -119,6 +122,7 @@ impl Serialize for Update {
             hooks: self.hooks().cloned(),
             exempt: self.exempt.clone(),
             unchanged: self.unchanged.clone(),
+            tolerance: self.tolerance.clone(),
             clock: self.clock,
             has_leftovers: self.stage == Stage::Cleaning,
             was_prepared: self.round == Round::Repeated,

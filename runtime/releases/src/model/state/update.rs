@@ -33,6 +33,7 @@ pub(crate) struct Update {
     pub(crate) exempt: BTreeSet<String>,
     /// The other objects that it does not touch. The trial waits for them, but does not fail for them.
     pub(crate) unchanged: BTreeSet<String>,
+    pub(crate) tolerance: Tolerance,
     /// What worked before the switch, and what did not.
     pub(crate) baseline: Baseline,
     pub(crate) basis: Basis,
@@ -40,6 +41,18 @@ pub(crate) struct Update {
     pub(crate) copy: Option<String>,
     /// Why it is rolled back, if it is.
     pub(crate) undo: Undo,
+}
+
+/// What else was wrong before a switch, by the names of the objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Tolerance {
+    /// The exempt objects that the update may break, as by a migration of their data. They count once they have been ready.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) until_ready: BTreeSet<String>,
+    /// The objects whose calls were failing. The version has not brought that.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) failing_calls: BTreeSet<String>,
 }
 
 /// How far an update has come, in order.
@@ -164,6 +177,7 @@ pub(crate) struct Switch {
     pub(crate) post_hooks: Option<HookEvent>,
     pub(crate) exempt: BTreeSet<String>,
     pub(crate) unchanged: BTreeSet<String>,
+    pub(crate) tolerance: Tolerance,
     /// The record of runs, with those that the update asks for.
     pub(crate) runs: Runs,
     pub(crate) baseline: Baseline,
@@ -213,6 +227,7 @@ impl Update {
             post_hooks: None,
             exempt: BTreeSet::new(),
             unchanged: BTreeSet::new(),
+            tolerance: Tolerance::default(),
             baseline: Baseline::default(),
             basis: Basis::Objects,
             copy: None,
