@@ -25,4 +25,4 @@ pub use pod::{
 pub use service::PartState;
 pub use template::{newest_hash, replica_set_name, template_hash};
 pub use verdict::{Readiness, SETTLE};
-pub use workload::{is_stuck, owns, pod_selector, pods_wait_for_peer, waits_for_peer};
+pub use workload::{by_revision, is_stuck, owns, pod_selector, pods_wait_for_peer, waits_for_peer};

@@ -87,10 +87,14 @@ pub(crate) fn workload(object: &Value, pods: &[Value]) -> Readiness {
 /// Whether all that keeps an object's pods from being ready is a peer that is away, such as a broker or a device. `pods`
 /// are its own; a Pod is its own.
 pub fn waits_for_peer(object: &Value, pods: &[Value]) -> bool {
-    let newest = if text(object, "/kind") == "Deployment" { newest_hash(object) } else { None };
-    let (current, outdated): (Vec<_>, Vec<_>) =
-        pods.iter().partition(|pod| is_current(object, pod, newest.as_deref()));
+    let (current, outdated) = by_revision(object, pods);
     pods_wait_for_peer(current, outdated)
+}
+
+/// Splits an object's own pods into those that are known to stay, and those that a rollout will replace.
+pub fn by_revision<'a>(object: &Value, pods: &'a [Value]) -> (Vec<&'a Value>, Vec<&'a Value>) {
+    let newest = if text(object, "/kind") == "Deployment" { newest_hash(object) } else { None };
+    pods.iter().partition(|pod| is_current(object, pod, newest.as_deref()))
 }
 
 /// The same for the pods of a workload's newest revision, and those that a rollout will replace.

@@ -259,9 +259,11 @@ impl Runs {
         self.jobs.insert(0, record);
     }
 
-    /// Records that the work which has ended since the switch of the update with this number is taken back.
-    pub fn undo_since(&mut self, serial: u64) {
-        for record in self.jobs.iter_mut().filter(|record| record.ended >= Some(serial)) {
+    /// Records that the work which has ended since the switch of the update with this number is taken back, unless it
+    /// `is_elsewhere`.
+    pub fn undo_since(&mut self, serial: u64, is_elsewhere: &dyn Fn(&JobRecord) -> bool) {
+        let is_undone = |record: &&mut JobRecord| record.ended >= Some(serial) && !is_elsewhere(record);
+        for record in self.jobs.iter_mut().filter(is_undone) {
             record.outcome = Outcome::Undone;
         }
     }

@@ -94,7 +94,8 @@ async fn hooks_run_as_in_helm_and_scripts_keep_their_variables() {
     assert_eq!(chart("2", "echo migrate >>/data/log"), None);
     assert_eq!(words(), "set-up check back-up migrate check ");
     assert!(chart("3", "exit 1").unwrap().contains("a pre-upgrade hook has failed: job.batch/a-migrate"));
-    assert_eq!(words(), "set-up check back-up migrate check back-up ");
+    // The rollback has put back the claim from before the hooks.
+    assert_eq!(words(), "set-up check back-up migrate check ");
     assert_eq!(site.get(&format!("{CORE}/configmaps/version")).await["data"]["is"], "2");
     let jobs = site.get("/apis/batch/v1/namespaces/shop/jobs").await;
     let names = jobs["items"].as_array().unwrap().iter().map(|job| job["metadata"]["name"].as_str().unwrap());
@@ -104,7 +105,7 @@ async fn hooks_run_as_in_helm_and_scripts_keep_their_variables() {
     site.send("DELETE", RELEASE, &Value::Null).await.unwrap();
     site.configure(json!({"minReady": "0s"})).await;
     assert_eq!(chart("4", "true"), None);
-    assert_eq!(words(), "set-up check back-up migrate check back-up back-up check ");
+    assert_eq!(words(), "set-up check back-up migrate check back-up check ");
 
     // So it does if nothing but the data is left.
     site.send("DELETE", RELEASE, &Value::Null).await.unwrap();
@@ -113,7 +114,7 @@ async fn hooks_run_as_in_helm_and_scripts_keep_their_variables() {
         .unwrap();
     site.configure(json!({"minReady": "0s"})).await;
     assert_eq!(chart("5", "true"), None);
-    assert!(words().ends_with("check back-up back-up check back-up check "), "{}", words());
+    assert!(words().ends_with("check back-up check back-up check "), "{}", words());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

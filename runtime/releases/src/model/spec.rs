@@ -25,7 +25,8 @@ pub(crate) struct Spec {
     pub(crate) verify: Verify,
     pub(crate) suspend: bool,
     pub(crate) allow_downgrade: bool,
-    pub(crate) copy_claims: bool,
+    /// `None` copies the claims that the update's hooks and Jobs can write.
+    pub(crate) copy_claims: Option<bool>,
     pub(crate) post_build: Option<PostBuild>,
     pub(crate) window: Window,
     hold_timeout: Option<SpecDuration>,

@@ -202,7 +202,7 @@ spec:
                     timeZone: {type: string}
                 copyClaims:
                   type: boolean
-                  description: Copies the data of the release's claims before each update. A rollback puts it back, and keeps what it replaces.
+                  description: Which claims are copied before an update, all or none. Without a value, those that its hooks and Jobs can write. A rollback puts back the claims that the new version has had, and keeps what it replaces.
                 holdTimeout:
                   type: string
                   pattern: '^\+?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$'

@@ -10,8 +10,8 @@ use sampan_runs::{JobRecord, Runs};
 
 use crate::model::health::{Clock, Sample};
 use crate::model::state::{
-    ClaimDirectory, Failure, FailureLogs, PeerWait, PendingEvent, ProbationInterval, ProbationLimits, Report,
-    Revision, Stage, Status, Update,
+    Access, ClaimDirectory, Failure, FailureLogs, PeerWait, PendingEvent, ProbationInterval, ProbationLimits,
+    Report, Revision, Stage, Status, Update,
 };
 
 #[derive(Clone, Debug)]
@@ -30,6 +30,8 @@ pub(crate) enum Change {
     Logs(FailureLogs),
     /// A sentence about the update to a revision, with the reason of its event.
     Remark(Revision, ReleaseReason, String),
+    /// A writer has come so near to the claims of the copy with this name.
+    Access(String, Target, Access),
     /// The rollback of an update has put back the copy of a claim, and moved its data to this directory.
     ClaimRestored(Box<Update>, Option<ClaimDirectory>),
     /// It leaves this claim as it is, for this reason.
@@ -85,6 +87,7 @@ impl Change {
             }
             Self::Logs(logs) => status.failure_logs = Some(logs.clone()),
             Self::Remark(about, reason, message) => return status.remark(about, *reason, message.clone()),
+            Self::Access(copy, writer, access) => status.record_access(copy, writer, *access),
             Self::ClaimRestored(update, kept) => {
                 status.undo_runs(update);
                 if let Some(kept) = kept {

@@ -1,26 +1,19 @@
-//! `copyClaims`: has nodes copy a release's claims before an update, put the copies back at a rollback, and remove them when
+//! Has nodes copy a release's claims before an update, put the copies back at a rollback, and remove them when
 //! no rollback can come any more. See [`sampan_volumes::data`] for the nodes' side.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::PersistentVolume;
 use sampan_api::phases::ReleaseReason;
 use sampan_rollout::objects::escape;
 use sampan_volumes::data::{Outcome, PodName, Task};
-use sampan_volumes::volume;
 use serde_json::{Value, json};
 
-use super::action::{Effect, Obstacle, Query, Version};
+use super::action::{Effect, Obstacle, Query};
 use super::change::Change;
-use super::claims::name_of;
 use super::turn::{Flow, MIN_PAUSE, Milestone, Turn, failed, pending};
-use crate::model::hashes;
 use crate::model::state::{ClaimDirectory, DataCopy, Report, Stage, Step, Undo, Update};
-use crate::model::workloads::{is, text};
-
-/// The annotation of a claim that is not copied, with the value `"false"`.
-const COPY: &str = "sampan.dev/copy-before-update";
+use crate::model::workloads::is;
 
 fn paths_by_node(copy: &DataCopy) -> BTreeMap<&str, Vec<String>> {
     let mut nodes = BTreeMap::<&str, Vec<String>>::new();
@@ -30,7 +23,7 @@ fn paths_by_node(copy: &DataCopy) -> BTreeMap<&str, Vec<String>> {
     nodes
 }
 
-fn call(turn: &Turn<'_>, node: &str, task: &Task) -> Flow<Result<Outcome, Obstacle>> {
+pub(super) fn call(turn: &Turn<'_>, node: &str, task: &Task) -> Flow<Result<Outcome, Obstacle>> {
     let found = turn.seen.claim_tasks.get(&(node.to_owned(), task.clone())).cloned();
     turn.need(found, || Query::CallClaims(node.to_owned(), task.clone()))
 }
@@ -39,54 +32,21 @@ fn node<'a>(turn: &Turn<'a>, name: &str) -> Flow<Option<&'a Value>> {
     turn.get(format!("/api/v1/nodes/{}", escape(name)))
 }
 
-/// The copy that the update with this number needs, once the nodes have found room for it.
-pub(super) fn choose(
-    turn: &Turn<'_>,
-    next: &Update,
-    versions: [&Version; 2],
-    serial: u64,
-) -> Flow<Option<DataCopy>> {
-    let mut claims = Vec::new();
-    for claim in turn.claims()? {
-        let (namespace, name) = name_of(claim);
-        // A claim that is left out by the new version is not copied either, although it is not applied yet.
-        let manifests = versions.iter().flat_map(|version| &version.objects);
-        let own = manifests.filter(|object| {
-            text(object, "/kind") == "PersistentVolumeClaim" && name_of(object) == (namespace, name)
-        });
-        let is_left_out = own.chain([claim]).any(|one| {
-            one.pointer("/metadata/annotations").and_then(|all| all.get(COPY)) == Some(&json!("false"))
-        });
-        let is_known = versions.iter().any(|version| version.knows_claim((namespace, name)));
-        let volume = text(claim, "/spec/volumeName");
-        if volume.is_empty() || is_left_out || !is_known {
-            continue;
-        }
-        let Some(held) = turn.get(format!("/api/v1/persistentvolumes/{}", escape(volume)))? else { continue };
-        let held: PersistentVolume = sampan_client::from_json(held).unwrap_or_default();
-        let Some((node, path)) = volume::provisioned_on(&held).zip(volume::path(&held)) else {
-            return failed(format!(
-                "the claim {namespace}/{name} cannot be copied, because its volume is one of yours; annotate it with {COPY}=false"
-            ));
-        };
-        claims.push(ClaimDirectory {
-            claim: format!("{namespace}/{name}"),
-            node: node.to_owned(),
-            path: path.to_owned(),
-        });
-    }
-    let id = hashes::key(&json!([turn.at.uid, next.revision.bundle.digest, next.since]));
-    let name = format!("{}-{}", turn.at.name, id.get(..10).unwrap_or_default());
-    let copy = DataCopy { name, claims, serial, is_kept: false };
-    for (node, paths) in paths_by_node(&copy) {
+/// Goes on once the nodes have found room for a copy.
+pub(super) fn check_room(turn: &Turn<'_>, copy: &DataCopy) -> Flow<()> {
+    for (node, paths) in paths_by_node(copy) {
         match call(turn, node, &Task::CheckRoom { paths })? {
             Ok(Outcome::Done) => {}
             Ok(_) => return pending(format!("node {node} measures the claims")),
             Err(Obstacle::Silent(why)) => return pending(format!("the claims cannot be copied yet: {why}")),
-            Err(Obstacle::Failed(why)) => return failed(format!("the claims cannot be copied: {why}")),
+            Err(Obstacle::Failed(why)) => {
+                return failed(format!(
+                    "the claims cannot be copied: {why}; with 'copyClaims: false' an update goes without a copy"
+                ));
+            }
         }
     }
-    Ok((!copy.claims.is_empty()).then_some(copy))
+    Ok(())
 }
 
 /// Has the nodes copy the claims, one after the other.
@@ -183,7 +143,7 @@ pub(super) fn discard(turn: &mut Turn<'_>) -> Flow<()> {
 pub(super) fn close(turn: &mut Turn<'_>, next: &Update) -> Flow<Vec<ClaimDirectory>> {
     let Some(copy) = turn.at.status.copy_of(next) else { return Ok(Vec::new()) };
     let mut open = Vec::new();
-    for directory in &copy.claims {
+    for directory in copy.used_claims() {
         if next.undo == Undo::Abandoned {
             // Nothing has failed, and pods may have written for months since the copy.
             let why = "that version has not failed".to_owned();

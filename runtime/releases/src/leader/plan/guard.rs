@@ -13,7 +13,7 @@ use super::settings::has_new_settings;
 use super::turn::{Flow, Turn, pending};
 use crate::model::calls::guard::{Progress, Task, Terms};
 use crate::model::calls::ports::{GuardedPort, name_of};
-use crate::model::state::{Revision, Step, Switch};
+use crate::model::state::{DataCopy, Revision, Step, Switch};
 use crate::model::workloads::text;
 use crate::model::{hashes, serving};
 
@@ -32,6 +32,12 @@ fn content(object: &Value) -> Vec<(&String, &Value)> {
 
 fn call(turn: &Turn<'_>, task: Task) -> Flow<Heard> {
     turn.need(turn.seen.guards.get(&task).cloned(), || Query::CallGuards(task))
+}
+
+/// What a node puts back if it goes back alone. It cannot know which of the site's pods have started.
+fn for_nodes(copy: &DataCopy) -> Option<DataCopy> {
+    let claims = Vec::from_iter(copy.reachable_claims().cloned());
+    (!claims.is_empty()).then(|| DataCopy { claims, writers: None, ..copy.clone() })
 }
 
 /// Has a site's nodes keep the `previous` version, just before the switch.
@@ -63,7 +69,7 @@ pub(super) fn arm(turn: &mut Turn<'_>, version: &Version, previous: &Version, sw
     let spec = turn.at.spec;
     let terms = Terms {
         ports,
-        copy: switch.copy.clone(),
+        copy: switch.copy.as_ref().and_then(for_nodes),
         id: id_of(revision),
         version: revision.bundle.version.clone(),
         namespace: namespace.to_owned(),

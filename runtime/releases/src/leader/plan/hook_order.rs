@@ -22,7 +22,7 @@ pub(super) fn has_hooks(rendering: &Rendering, event: HookEvent) -> bool {
     rendering.hooks.iter().filter_map(Hook::of).any(|hook| hook.events.contains(&event))
 }
 
-fn is_awaited(object: &Value) -> bool {
+pub(super) fn is_awaited(object: &Value) -> bool {
     matches!(text(object, "/kind"), "Job" | "Pod")
 }
 

@@ -42,7 +42,11 @@ fn outcome(target: &Target, live: &Value) -> Readiness {
 }
 
 /// The address and the live object of the hook at a position.
-fn read<'a>(turn: &Turn<'a>, version: &Version, position: usize) -> Flow<&'a (Target, Option<Value>)> {
+pub(super) fn read<'a>(
+    turn: &Turn<'a>,
+    version: &Version,
+    position: usize,
+) -> Flow<&'a (Target, Option<Value>)> {
     turn.need(turn.seen.hooks.get(&position), || Query::Hook(version.clone(), position))
 }
 
@@ -67,7 +71,7 @@ fn run_of(turn: &Turn<'_>, next: &Update, progress: &Hooks, target: &Target) -> 
         HookEvent::PreInstall | HookEvent::PreUpgrade => ("before", Direction::Forward),
         _ => ("after", Direction::Forward),
     };
-    let copy = if direction == Direction::Forward { next.copy.clone() } else { None };
+    let copy = turn.at.status.copy_covering(next, target).filter(|_| direction == Direction::Forward);
     // A site that is ahead continues an update whose number only its nodes know. The lowest one matches any of their records.
     let is_catching_up = turn.at.status.ahead.is_some() && turn.at.status.fallback().is_none();
     let serial = if is_catching_up { 0 } else { turn.runs().serial };

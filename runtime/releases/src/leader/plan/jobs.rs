@@ -23,7 +23,7 @@ pub(super) struct Job {
     pub(super) target: Target,
     name: String,
     pub(super) inputs: String,
-    is_suspended: bool,
+    pub(super) is_suspended: bool,
     has_ttl: bool,
 }
 
@@ -213,7 +213,7 @@ pub(super) fn treat(turn: &mut Turn<'_>, next: &Update, version: &Version, occas
             (Treatment::Keep, _) => turn.ensure(Effect::ChangeJob(version.clone(), job.position))?,
             (Treatment::Create, Some(record)) if !record.is_found() => {
                 // A suspended Job may be resumed at any time, long after the copy.
-                let copy = if job.is_suspended { None } else { next.copy.clone() };
+                let copy = turn.at.status.copy_covering(next, &job.target).filter(|_| !job.is_suspended);
                 let run = Run { due: Some(next.since), copy, ..record.run(&series(turn)) };
                 turn.ensure(Effect::CreateJob(version.clone(), job.position, run))?;
             }

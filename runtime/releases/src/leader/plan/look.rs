@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use sampan_manifests::Target;
 use serde_json::Value;
 
+use super::starts::Start;
 use crate::model::health::{self, Culprit, Exit, Restarts};
 use crate::model::workloads::{is, text};
 
@@ -43,6 +44,7 @@ pub(crate) struct Look {
     pub(super) restarts: Vec<(String, Restarts)>,
     /// The node and the UID of each pod that is said to be ready.
     pub(super) ready_pods: Vec<(String, String)>,
+    pub(super) start: Start,
     last_crash: Option<Timestamp>,
     /// A Job as it is, for its record.
     pub(super) job: Option<Workload>,
@@ -81,7 +83,13 @@ impl Look {
     /// The look at a live object. `culprit` counts if it is not ready; see [`health::blame`].
     pub(crate) fn of(target: &Target, workload: Workload, culprit: Culprit) -> Self {
         let verdict = sampan_readiness::readiness(&workload.live, &workload.pods);
+        // The statuses of the pods on a node that is away may be out of date.
+        let start = match Start::of(&workload.live, &workload.pods) {
+            Start::None | Start::Preparation if matches!(culprit, Culprit::Node(_)) => Start::Unknown,
+            start => start,
+        };
         let mut look = Self {
+            start,
             unready: verdict.cause().map(|cause| (format!("{target}: {cause}"), culprit)),
             ..Self::default()
         };

@@ -4,6 +4,7 @@
 //! A stage is in the status before its work begins, and each action can be repeated. So the shell may be cancelled between
 //! any two actions, or within one, and a new leader needs nothing but the status.
 
+mod access;
 mod action;
 mod apply;
 mod catch_up;
@@ -22,9 +23,12 @@ mod jobs;
 mod logs;
 mod look;
 mod monitor;
+mod protection;
+mod reach;
 mod rollback;
 mod settings;
 mod stamps;
+mod starts;
 mod supply;
 mod switch;
 mod touched;
@@ -151,6 +155,7 @@ fn advance(turn: &mut Turn<'_>, next: &Update) -> Flow<()> {
 
 fn work(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     stamps::stamp_update(turn, next)?;
+    access::follow(turn, next)?;
     match &next.stage {
         Stage::Cleaning => images::remove_displaced(turn),
         Stage::Preparing => images::prepare(turn, &next.revision),

@@ -12,7 +12,7 @@ use super::hook_order::has_hooks;
 use super::look::Watched;
 use super::trial::Excused;
 use super::turn::{Flow, MAX_CHECK_AGE, Turn, attempt, pending};
-use super::{claims, copies, guard, hooks, jobs, trial};
+use super::{access, claims, copies, guard, hooks, jobs, trial};
 use crate::model::calls::guard::Progress;
 use crate::model::calls::install::Task;
 use crate::model::state::{Hooks, Naming, Report, Tolerance, Undo, Update};
@@ -30,8 +30,16 @@ fn previous(turn: &Turn<'_>, next: &Update) -> Flow<Version> {
     Ok(previous)
 }
 
-/// Runs the hooks `pre-rollback`.
+/// Runs the hooks `pre-rollback`, and finds out which claims get their copies.
 pub(super) fn begin(turn: &mut Turn<'_>, next: &Update, progress: Option<&Hooks>) -> Flow<Report> {
+    let report = begin_with_hooks(turn, next, progress)?;
+    if report == Report::Done {
+        access::conclude(turn, next)?;
+    }
+    Ok(report)
+}
+
+fn begin_with_hooks(turn: &mut Turn<'_>, next: &Update, progress: Option<&Hooks>) -> Flow<Report> {
     if let Some(progress) = progress {
         let previous = previous(turn, next)?;
         return run_hooks(turn, next, progress, &previous);

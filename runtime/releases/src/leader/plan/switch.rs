@@ -14,7 +14,7 @@ use super::installed::{Trace, find_trace};
 use super::look::{affects_readiness, exempt_name};
 use super::trial::Excused;
 use super::turn::{Flow, MAX_CHECK_AGE, SITE_PAUSE, Situation, Turn, pending};
-use super::{catch_up, copies, guard, holds, jobs, touched};
+use super::{catch_up, guard, holds, jobs, protection, touched};
 use crate::model::health::Culprit;
 use crate::model::serving::{Baseline, Depth};
 use crate::model::state::{Basis, Report, Switch, Update, elapsed};
@@ -66,10 +66,8 @@ pub(super) fn wait(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     }
 
     let mut switch = prepare(turn, &version, &previous, &changed)?;
+    protection::prepare(turn, next, [&version, &previous], &changed, &mut switch)?;
     if status.fallback().is_some() {
-        if turn.at.spec.copy_claims {
-            switch.copy = copies::choose(turn, next, [&version, &previous], switch.runs.serial)?;
-        }
         guard::arm(turn, &version, &previous, &switch)?;
     }
     Ok(Report::Cleared(Box::new(switch)))
@@ -130,7 +128,7 @@ fn prepare(turn: &mut Turn<'_>, version: &Version, previous: &Version, changed: 
         runs,
         basis: if trace == Trace::Data { Basis::RecoveredData } else { Basis::Objects },
         copy: None,
-        changed_secrets,
+        remarks: changed_secrets.into_iter().map(|message| (ReleaseReason::SecretChanged, message)).collect(),
     })
 }
 

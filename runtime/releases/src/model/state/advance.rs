@@ -127,8 +127,8 @@ impl Status {
             probation.tally.pods = None;
         }
         let mut events = PendingEvent::normal(ReleaseReason::Applying, format!("Applying {name}"));
-        for message in &switch.changed_secrets {
-            events.extend(self.remark(&revision, ReleaseReason::SecretChanged, message.clone()));
+        for (reason, message) in &switch.remarks {
+            events.extend(self.remark(&revision, *reason, message.clone()));
         }
         events
     }

@@ -1,9 +1,11 @@
 //! The copies of claims that rollbacks put back, what they have replaced, and what an update tells its user. Pure.
 
 use sampan_api::phases::ReleaseReason;
+use sampan_manifests::Target;
+use sampan_runs::JobRecord;
 use serde::{Deserialize, Serialize};
 
-use super::{ClaimDirectory, DataCopy, PendingEvent, Revision, Status, Update};
+use super::{Access, ClaimDirectory, DataCopy, PendingEvent, Revision, Status, Update};
 
 /// How many replaced directories, and how many remarks, a status lists.
 const MAX_LISTED: usize = 32;
@@ -49,6 +51,11 @@ impl Status {
         self.copies.iter().find(|copy| update.copy.as_ref() == Some(&copy.name))
     }
 
+    /// The name of that copy, if it takes back the work of this hook or Job.
+    pub(crate) fn copy_covering(&self, update: &Update, run: &Target) -> Option<String> {
+        self.copy_of(update).filter(|copy| copy.covers(run)).map(|copy| copy.name.clone())
+    }
+
     /// The copies that no rollback can need any more.
     pub(crate) fn unneeded_copies(&self) -> Vec<&DataCopy> {
         let unneeded = self.copies.iter().filter(|copy| {
@@ -73,9 +80,23 @@ impl Status {
 
     /// Records that the rollback of an update has put back a copy, which lacks the work of the Jobs since.
     pub(crate) fn undo_runs(&mut self, update: &Update) {
-        let Some(serial) = self.copy_of(update).map(|copy| copy.serial) else { return };
+        let Some(copy) = self.copy_of(update).cloned() else { return };
+        let is_elsewhere = |record: &JobRecord| {
+            let name = record.job.split_once('/');
+            let is_its_job = |job: &Target| job.namespace.as_deref().zip(Some(job.name.as_str())) == name;
+            record.serial >= copy.serial && !copy.has_writer(&is_its_job)
+        };
         if let Some(runs) = &mut self.runs {
-            runs.undo_since(serial.max(1));
+            runs.undo_since(copy.serial.max(1), &is_elsewhere);
+        }
+    }
+
+    /// Records how near a writer has come to the claims of the copy with this name.
+    pub(crate) fn record_access(&mut self, copy: &str, target: &Target, access: Access) {
+        let copies = self.copies.iter_mut().filter(|one| one.name == copy);
+        let writers = copies.flat_map(|copy| copy.writers.iter_mut().flatten());
+        for writer in writers.filter(|writer| writer.target == *target) {
+            writer.access = access;
         }
     }
 

@@ -9,6 +9,7 @@
 
 mod advance;
 mod ahead;
+mod copy;
 mod data;
 mod missing;
 mod offer;
@@ -34,6 +35,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub(crate) use ahead::Ahead;
+pub(crate) use copy::{Access, ClaimDirectory, DataCopy, Writer};
 pub(crate) use data::{ContainerLog, FailureLogs, KeptData, Remarks};
 pub(crate) use missing::{Input, InputKind};
 pub(crate) use offer::compare_versions;
@@ -42,8 +44,7 @@ pub(crate) use probation::{Probation, ProbationInterval, ProbationLimits, Probat
 pub(crate) use rollout::{Rollout, SiteCounts};
 pub(crate) use site::{Assignment, RevisionKey, SiteSummary, split_variables};
 pub(crate) use update::{
-    Basis, ClaimDirectory, DataCopy, Hooks, PeerWait, Report, Round, Stage, Step, Switch, Tolerance, Undo,
-    Update,
+    Basis, Hooks, PeerWait, Report, Round, Stage, Step, Switch, Tolerance, Undo, Update,
 };
 
 /// The `status` of a Release.

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use sampan_api::phases::ReleasePhase;
+use sampan_api::phases::{ReleasePhase, ReleaseReason};
 use sampan_bundle::HookEvent;
 use sampan_runs::Runs;
 use serde::{Deserialize, Serialize};
 
-use super::{Input, Naming, Revision};
+use super::{DataCopy, Input, Naming, Revision};
 use crate::model::health::Clock;
 use crate::model::serving::Baseline;
 
@@ -145,29 +145,6 @@ pub(crate) struct Hooks {
     pub(crate) failure: Option<String>,
 }
 
-/// The copy of a release's claims from before an update.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DataCopy {
-    /// Its name on the nodes.
-    pub(crate) name: String,
-    pub(crate) claims: Vec<ClaimDirectory>,
-    /// The number of its update among the runs; 0 before version 0.7.
-    #[serde(default)]
-    pub(crate) serial: u64,
-    /// Whether a rollback has not put it back, so that it is left to the user.
-    #[serde(default, rename = "isKept", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_kept: bool,
-}
-
-/// A directory with the data of a claim.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClaimDirectory {
-    /// The claim as `NAMESPACE/NAME`.
-    pub(crate) claim: String,
-    pub(crate) node: String,
-    pub(crate) path: String,
-}
-
 /// What is known at the moment of the switch. Most fields are those of [`Update`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Switch {
@@ -184,8 +161,8 @@ pub(crate) struct Switch {
     pub(crate) basis: Basis,
     /// The copy to make before anything else.
     pub(crate) copy: Option<DataCopy>,
-    /// A sentence for each Secret that gets other values.
-    pub(crate) changed_secrets: Vec<String>,
+    /// What its user should know, with the reasons of the events.
+    pub(crate) remarks: Vec<(ReleaseReason, String)>,
 }
 
 /// What the work on a stage has found.
