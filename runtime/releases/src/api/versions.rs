@@ -86,5 +86,8 @@ fn data_version(status: &Status) -> Option<DataVersion> {
     };
     // A rollback leads to the same revision, but may have put back older data. A rejection has touched nothing.
     let rollback = status.failed.first().map(|failure| failure.time);
-    Some(DataVersion::Settled(format!("{} {} {rollback:?}", running.bundle.digest, running.variables)))
+    let settled = format!("{} {} {rollback:?}", running.bundle.digest, running.variables);
+    // The rollback of an interrupted update records no failure.
+    let interruptions = status.interruptions.as_ref().map(|known| format!(" {}", known.count));
+    Some(DataVersion::Settled(settled + &interruptions.unwrap_or_default()))
 }

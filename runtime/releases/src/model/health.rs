@@ -76,16 +76,21 @@ pub(crate) fn last_exit(pod: &Value) -> Option<&Value> {
         .max_by_key(|exit| text(exit, "/finishedAt"))
 }
 
+impl Exit {
+    /// Classifies the state `terminated` of a container.
+    pub(crate) fn of(exit: &Value) -> Self {
+        match (text(exit, "/reason"), exit.get("exitCode").and_then(Value::as_i64)) {
+            (reason, _) if sampan_readiness::INTERRUPTED.contains(&reason) => Self::Reset,
+            ("OOMKilled", _) => Self::Crash,
+            (_, None | Some(0 | KILLED | TERMINATED)) => Self::Clean,
+            _ => Self::Crash,
+        }
+    }
+}
+
 impl Restarts {
     pub(crate) fn of(pod: &Value) -> Self {
-        let exit = last_exit(pod).unwrap_or(&Value::Null);
-        let last = match (text(exit, "/reason"), exit.get("exitCode").and_then(Value::as_i64)) {
-            (reason, _) if sampan_readiness::INTERRUPTED.contains(&reason) => Exit::Reset,
-            ("OOMKilled", _) => Exit::Crash,
-            (_, None | Some(0 | KILLED | TERMINATED)) => Exit::Clean,
-            _ => Exit::Crash,
-        };
-        Self { count: sampan_readiness::restarts(pod), last }
+        Self { count: sampan_readiness::restarts(pod), last: last_exit(pod).map_or(Exit::Clean, Exit::of) }
     }
 }
 

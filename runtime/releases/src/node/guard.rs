@@ -26,14 +26,13 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::Instant;
 
-use crate::model::calls::guard::{Answer, GUARD, Order, Task, Terms};
+use crate::model::calls::guard::{Answer, GUARD, INTERRUPTED, Order, Task, Terms};
 use crate::model::health::{Restarts, Sample};
 use crate::model::judge::{Judge, Look, Stage, State};
 use crate::model::workloads::text;
 
 /// The topic of the notes with a node's verdicts: the IDs of the revisions from which it has gone back, with the reasons.
 const VERDICTS: &str = "rollbacks";
-const INTERRUPTED: &str = "the link has failed during the switch";
 /// The pause between two looks at an update, and at one that has passed.
 const LOOK_PAUSE: Duration = Duration::from_secs(2);
 const IDLE_PAUSE: Duration = Duration::from_secs(60);

@@ -59,6 +59,8 @@ pub(crate) enum Change {
     Supervise(Box<Sample>, ProbationInterval, ProbationLimits),
     /// A node has gone back from the release on probation, for this reason.
     WentBack(String),
+    /// The release on probation goes back with its data, before an older version is installed.
+    Withdraw,
 }
 
 impl Change {
@@ -94,7 +96,7 @@ impl Change {
                     return status.keep_data(&update.revision, kept.clone());
                 }
             }
-            Self::ClaimLeft(update, claim, why) => return status.leave_claim(update, claim, why),
+            Self::ClaimLeft(update, claim, why) => return status.leave_claim(update, claim, why, now),
             Self::CopyGone(name) => status.copies.retain(|copy| copy.name != *name),
             Self::Retry(rejection) => status.rejected.retain(|rejected| rejected != rejection),
             Self::Admit => {
@@ -115,6 +117,7 @@ impl Change {
             }
             Self::Recovered(name) => status.end_exemption(name),
             Self::Supervise(sample, lap, limits) => return status.supervise(sample, *lap, *limits, now),
+            Self::Withdraw => return status.withdraw(now),
             Self::WentBack(why) => return status.break_probation(why, now),
         }
         Vec::new()

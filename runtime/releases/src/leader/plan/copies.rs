@@ -198,6 +198,10 @@ fn step_claim(
             }
             outcome => outcome,
         },
+        // The node may be drained for maintenance. Without its copy, a version that has not failed would be barred.
+        Some(_) if next.undo == Undo::Withdrawn => {
+            Err(Obstacle::Silent(format!("node {name} is offline; remove it to go on without the copy")))
+        }
         Some(node) if node.pointer("/spec/unschedulable") != Some(&json!(true)) => {
             Err(Obstacle::Silent(format!("node {name} is offline; cordon it to go on without the copy")))
         }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::action::{Effect, Query, Version};
 use super::hook_order::in_order;
 use super::turn::{Flow, Turn, attempt, failed};
-use super::{guard, jobs, trial};
+use super::{guard, interruptions, jobs, trial};
 use crate::model::health::{Culprit, Sample};
 use crate::model::state::{Hooks, Report, Stage, Update};
 use crate::model::workloads::{is, text};
@@ -113,7 +113,9 @@ pub(super) fn run(turn: &mut Turn<'_>, next: &Update, progress: &Hooks, version:
             let (why, culprit) =
                 unready.unwrap_or_else(|| (format!("{target}: it has not ended"), Culprit::Release));
             match (state, culprit) {
-                (Readiness::Failed(_), _) => Report::Failed(why),
+                (Readiness::Failed(_), _) => {
+                    interruptions::of_run(turn, next, target)?.unwrap_or(Report::Failed(why))
+                }
                 (_, Culprit::Drain(node)) => {
                     let drained = Sample { absent_peer: Some(format!("{why}; {node}")), ..Sample::default() };
                     trial::observe(turn, next, drained, Duration::ZERO)

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use sampan_manifests::Target;
 use serde_json::Value;
 
+use super::interruptions::was_interrupted;
 use super::starts::Start;
 use crate::model::health::{self, Culprit, Exit, Restarts};
 use crate::model::workloads::{is, text};
@@ -45,6 +46,8 @@ pub(crate) struct Look {
     /// The node and the UID of each pod that is said to be ready.
     pub(super) ready_pods: Vec<(String, String)>,
     pub(super) start: Start,
+    /// Whether it is a Job or a Pod whose failures all came from outside.
+    pub(super) was_interrupted: bool,
     last_crash: Option<Timestamp>,
     /// A Job as it is, for its record.
     pub(super) job: Option<Workload>,
@@ -90,6 +93,7 @@ impl Look {
         };
         let mut look = Self {
             start,
+            was_interrupted: target.runs_once() && was_interrupted(&workload),
             unready: verdict.cause().map(|cause| (format!("{target}: {cause}"), culprit)),
             ..Self::default()
         };

@@ -19,6 +19,7 @@ mod hooks;
 mod images;
 mod inputs;
 mod installed;
+mod interruptions;
 mod jobs;
 mod logs;
 mod look;

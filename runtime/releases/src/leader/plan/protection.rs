@@ -17,7 +17,7 @@ use super::reach::{Reach, Route, has_pods};
 use super::turn::{Flow, Turn, failed};
 use super::{copies, hooks, jobs};
 use crate::model::hashes;
-use crate::model::state::{Access, ClaimDirectory, DataCopy, Switch, Update, Writer};
+use crate::model::state::{Access, Basis, ClaimDirectory, DataCopy, Switch, Update, Writer};
 use crate::model::workloads::{is_job, text};
 
 /// The annotation of a claim that is never copied, with `"false"`, or that any update may write, with `"true"`.
@@ -167,6 +167,12 @@ pub(super) fn prepare(
             format!("Warning: {why}. A rollback leaves it as the update's hooks and Jobs have made it");
         switch.remarks.push((ReleaseReason::ClaimNotCopied, message));
     }
+    let is_at_stake = |claim: &Claim<'_>| is_exposed(claim) && copied.iter().all(|it| it.name != claim.name);
+    let writes_node = newcomers.iter().any(|it| it.is_run && it.reach.has_host_path());
+    let has_earlier_data = claims.iter().any(is_at_stake)
+        || switch.basis == Basis::RecoveredData
+        || (writes_node && turn.at.status.current.is_some());
+    switch.is_repeatable = !has_earlier_data;
     if copied.is_empty() {
         return Ok(());
     }

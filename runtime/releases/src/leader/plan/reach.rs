@@ -114,6 +114,11 @@ impl<'a> Reach<'a> {
         Self { object, servers: release.iter().copied().filter(is_server).collect() }
     }
 
+    /// Whether it can write a directory of its node, which no copy has.
+    pub(super) fn has_host_path(&self) -> bool {
+        writable_volumes(self.object).iter().any(|volume| volume.get("hostPath").is_some())
+    }
+
     pub(super) fn route_to(&self, claim: ClaimName<'_>) -> Option<Route> {
         if writes(self.object, claim) {
             return Some(Route::Mount);

@@ -10,6 +10,7 @@ use sampan_manifests::Target;
 use sampan_runs::Runs;
 
 use super::action::{Found, Query, Version};
+use super::change::Change;
 use super::installed::{Trace, find_trace};
 use super::look::{affects_readiness, exempt_name};
 use super::trial::Excused;
@@ -49,6 +50,10 @@ pub(super) fn wait(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     {
         turn.wake_within(left);
         return Ok(Report::Held(format!("the update is held by {holders}")));
+    }
+    if status.is_downgrade_of_data(&next.revision) {
+        turn.changes.push(Change::Withdraw);
+        return pending("the running version goes back with its data first");
     }
     let version = turn.version(Some(&next.revision))?;
     let previous = turn.version(status.current.as_ref())?;
@@ -128,6 +133,7 @@ fn prepare(turn: &mut Turn<'_>, version: &Version, previous: &Version, changed: 
         runs,
         basis: if trace == Trace::Data { Basis::RecoveredData } else { Basis::Objects },
         copy: None,
+        is_repeatable: false,
         remarks: changed_secrets.into_iter().map(|message| (ReleaseReason::SecretChanged, message)).collect(),
     })
 }

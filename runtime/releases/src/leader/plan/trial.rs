@@ -12,12 +12,12 @@ use super::action::{Effect, Heard, Query, Version};
 use super::change::Change;
 use super::look::{Look, Presence, ReadyPods, Watched, affects_readiness, exempt_name};
 use super::turn::{Flow, Milestone, TRIAL_PAUSE, Turn};
-use super::{guard, jobs};
-use crate::model::calls::guard::Progress;
+use super::{guard, interruptions, jobs};
+use crate::model::calls::guard::{INTERRUPTED, Progress};
 use crate::model::calls::install::Task;
 use crate::model::health::{Culprit, Limits, Sample, TimedTrial, Verdict};
 use crate::model::serving::Depth;
-use crate::model::state::{Report, Revision, Tolerance, Update};
+use crate::model::state::{Report, Revision, Step, Tolerance, Update};
 
 /// After this time a node that answers has received the objects of a switch.
 const DELIVERY_TIME: Duration = Duration::from_secs(10);
@@ -153,11 +153,18 @@ pub(super) fn sample(turn: &mut Turn<'_>, watched: &Watched, excused: &Excused) 
 pub(super) fn observe(turn: &mut Turn<'_>, next: &Update, sample: Sample, min_ready: Duration) -> Report {
     let limits = Limits { timeout: turn.at.spec.ready_timeout(), min_ready };
     let now = turn.at.instant;
+    // The time has run out while a node was away, which says nothing about the version.
+    let is_excused = sample.fault.is_none()
+        && sample.delay.is_some()
+        && next.step() <= Step::Verifying
+        && turn.at.status.fallback().is_some()
+        && turn.at.status.may_try_again(next);
     let trial = turn.memory.stage.trial.get_or_insert_with(|| TimedTrial::new(next.clock, now));
     match trial.observe(sample, limits, now) {
         Verdict::Open(why) => Report::Pending(why),
         Verdict::AwaitingPeer(why) => Report::AwaitingPeer(why),
         Verdict::Passed => Report::Done,
+        Verdict::Failed(why) if is_excused => Report::Interrupted(why),
         Verdict::Failed(why) => Report::Failed(why),
     }
 }
@@ -190,7 +197,7 @@ pub(super) fn verify(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     let sample = sample(turn, &watched, &excused)?;
     let restarts = sample.restarts.clone();
     let mut report = match sample.failed_job.clone() {
-        Some(why) => Report::Failed(why),
+        Some(why) => interruptions::of_jobs(turn, next, &watched)?.unwrap_or(Report::Failed(why)),
         None => observe(turn, next, sample, min_ready),
     };
     // Ports are tried only for a verdict, because each connection may cost a call over a metered link.
@@ -211,6 +218,7 @@ pub(super) fn verify(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
         guard::ask_if_due(turn, &next.revision, progress)?
     };
     Ok(match heard {
+        Heard::WentBack(why) if why.ends_with(INTERRUPTED) => Report::Interrupted(why),
         Heard::WentBack(why) => Report::Failed(why),
         Heard::Silence(why) if is_verdict => {
             observe(turn, next, Sample { delay: Some(why), restarts, ..Sample::default() }, min_ready)

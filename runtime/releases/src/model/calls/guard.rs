@@ -8,6 +8,9 @@ use super::ports::GuardedPort;
 /// The name of the call.
 pub(crate) const GUARD: &str = "releases/guard";
 
+/// The reason of a node that has gone back before it had all of the new version.
+pub(crate) const INTERRUPTED: &str = "the link has failed during the switch";
+
 /// A call. Each can be repeated. The node answers with an [`Answer`] once its files have all that it has received.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Order {

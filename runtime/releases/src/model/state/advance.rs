@@ -40,6 +40,8 @@ impl Status {
                 }
             }
             (_, Report::Failed(why)) => return self.fail(observed, why, now),
+            (_, Report::Interrupted(why)) => return self.interrupt(observed, why, now),
+            (_, Report::RunAgain(why)) => return self.run_again(observed, why, now),
 
             (Stage::Cleaning, Report::Done) => next.stage = Stage::Preparing,
             (Stage::Preparing, Report::Prepared(naming, pinned)) => {
@@ -111,6 +113,7 @@ impl Status {
         next.tolerance.clone_from(&switch.tolerance);
         next.baseline.clone_from(&switch.baseline);
         next.basis = switch.basis;
+        next.is_repeatable = switch.is_repeatable;
         next.copy = switch.copy.as_ref().map(|copy| copy.name.clone());
         let hooks = switch.pre_hooks.map(|event| Hooks::new(event, now));
         let stage = match switch.copy {
@@ -153,20 +156,13 @@ impl Status {
         (self.next, self.owed_hooks, self.last_update_failed) = (None, None, false);
         (self.is_unproven, self.rechecks) = (false, None);
         self.failure_logs = None;
+        self.interruptions = None;
     }
 
     pub(super) fn fail(&mut self, update: &Update, why: &str, now: Timestamp) -> Vec<PendingEvent> {
         let (revision, name) = (&update.revision, self.describe(&update.revision));
-        let mut failure = Failure {
-            version: revision.bundle.version.clone(),
-            digest: revision.bundle.digest.clone(),
-            variables: Some(revision.variables.clone()),
-            message: why.to_owned(),
-            time: now,
-            missing: Vec::new(),
-        };
         if !update.has_switched() || matches!(update.stage, Stage::Copying(_)) {
-            self.rejected.insert(0, failure);
+            self.rejected.insert(0, Failure::new(revision, why, now));
             self.rejected.truncate(MAX_FAILURES);
             self.next = None;
             return PendingEvent::warning(ReleaseReason::Rejected, format!("Rejected {name}: {why}"));
@@ -175,23 +171,13 @@ impl Status {
             // The verdict is final; these steps are repeated until they are complete.
             return self.advance(update, &Report::Pending(why.to_owned()), now);
         }
-        // A bundle that works at other sites may fail at one because of its variables.
-        if self.site.is_none()
-            && self.fallback().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest)
-        {
-            failure.variables = None;
-        }
         if self.is_overdue() && update.hooks().is_none() {
             return Vec::new();
         }
-        self.failed.retain(|earlier| !earlier.concerns(revision));
+        self.bar(revision, why, now);
         if let Some(next) = &mut self.next {
             next.message = why.to_owned();
         }
-        self.failed.insert(0, failure);
-        self.failed.truncate(MAX_FAILURES);
-        self.last_update_failed = true;
-        self.take_available(revision);
         if self.fallback().is_none() && (update.step() == Step::Verifying || self.is_repeat()) {
             // There is nothing to go back to. The release stays, and may still get ready, unless a hook has failed.
             (self.current, self.owed_hooks) = (Some(revision.clone()), update.post_hooks);
@@ -200,6 +186,23 @@ impl Status {
             next.begin(Stage::PreRollback(None), now);
         }
         PendingEvent::warning(ReleaseReason::Failed, format!("{name} failed: {why}"))
+    }
+
+    /// Records that the update in progress has failed, so that it is not tried again.
+    pub(super) fn bar(&mut self, revision: &Revision, why: &str, now: Timestamp) {
+        let mut failure = Failure::new(revision, why, now);
+        // A bundle that works at other sites may fail at one because of its variables.
+        if self.site.is_none()
+            && self.fallback().is_none_or(|previous| previous.bundle.digest != revision.bundle.digest)
+        {
+            failure.variables = None;
+        }
+        self.failed.retain(|earlier| !earlier.concerns(revision));
+        self.failed.insert(0, failure);
+        self.failed.truncate(MAX_FAILURES);
+        self.last_update_failed = true;
+        self.interruptions = None;
+        self.take_available(revision);
     }
 
     /// Rejects an update until these objects exist.

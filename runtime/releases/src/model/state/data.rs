@@ -1,11 +1,12 @@
 //! The copies of claims that rollbacks put back, what they have replaced, and what an update tells its user. Pure.
 
+use jiff::Timestamp;
 use sampan_api::phases::ReleaseReason;
 use sampan_manifests::Target;
 use sampan_runs::JobRecord;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, ClaimDirectory, DataCopy, PendingEvent, Revision, Status, Update};
+use super::{Access, ClaimDirectory, DataCopy, PendingEvent, Revision, Status, Undo, Update};
 
 /// How many replaced directories, and how many remarks, a status lists.
 const MAX_LISTED: usize = 32;
@@ -67,7 +68,18 @@ impl Status {
     }
 
     /// Records that the rollback of an update leaves a claim as it is, and its copy too.
-    pub(crate) fn leave_claim(&mut self, update: &Update, claim: &str, why: &str) -> Vec<PendingEvent> {
+    pub(crate) fn leave_claim(
+        &mut self,
+        update: &Update,
+        claim: &str,
+        why: &str,
+        now: Timestamp,
+    ) -> Vec<PendingEvent> {
+        if let Some(interruptions) = self.interruptions_of(update).filter(|_| update.undo == Undo::Withdrawn)
+        {
+            // Another try would run its hooks and Jobs on what they have half done.
+            self.bar(&update.revision, &interruptions.message.clone(), now);
+        }
         for copy in self.copies.iter_mut().filter(|copy| update.copy.as_ref() == Some(&copy.name)) {
             copy.is_kept = true;
         }

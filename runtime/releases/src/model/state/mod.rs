@@ -22,6 +22,7 @@ mod summary;
 #[cfg(test)]
 mod tests;
 mod update;
+mod withdrawal;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,6 +47,7 @@ pub(crate) use site::{Assignment, RevisionKey, SiteSummary, split_variables};
 pub(crate) use update::{
     Basis, Hooks, PeerWait, Report, Round, Stage, Step, Switch, Tolerance, Undo, Update,
 };
+use withdrawal::Interruptions;
 
 /// The `status` of a Release.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -63,6 +65,9 @@ pub(crate) struct Status {
     pub(crate) failed: Vec<Failure>,
     /// Updates that were refused before they touched anything.
     pub(crate) rejected: Vec<Failure>,
+    /// Present from an interruption of an update until it succeeds or fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) interruptions: Option<Interruptions>,
     /// Whether the latest update has failed.
     pub(crate) last_update_failed: bool,
     /// The version that is being downloaded.
@@ -249,6 +254,17 @@ impl Revision {
 }
 
 impl Failure {
+    fn new(revision: &Revision, why: &str, time: Timestamp) -> Self {
+        Self {
+            version: revision.bundle.version.clone(),
+            digest: revision.bundle.digest.clone(),
+            variables: Some(revision.variables.clone()),
+            message: why.to_owned(),
+            time,
+            missing: Vec::new(),
+        }
+    }
+
     fn concerns(&self, revision: &Revision) -> bool {
         self.digest == revision.bundle.digest
             && self.variables.as_ref().is_none_or(|variables| *variables == revision.variables)

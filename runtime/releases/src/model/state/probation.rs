@@ -274,9 +274,13 @@ impl Status {
 
     /// Begins the rollback of the running release, which is in its probation.
     pub(crate) fn break_probation(&mut self, why: &str, now: Timestamp) -> Vec<PendingEvent> {
-        let (Some(probation), Some(broken)) = (self.probation.take(), self.current.clone()) else {
-            return Vec::new();
-        };
+        self.reopen_probation(now).map(|update| self.fail(&update, why, now)).unwrap_or_default()
+    }
+
+    /// Makes the release on probation an update on trial again, and returns that.
+    pub(super) fn reopen_probation(&mut self, now: Timestamp) -> Option<Update> {
+        let broken = self.current.clone()?;
+        let probation = self.probation.take()?;
         let Probation { mut fallback, snapshot, exempt, tolerance, copy, interrupted, keeps_tags, .. } =
             probation;
         self.probation = interrupted.map(|earlier| *earlier);
@@ -293,6 +297,6 @@ impl Status {
             ..Update::new(broken, Stage::Trial(PeerWait::None), now)
         };
         (self.current, self.next, self.source_change) = (Some(fallback), Some(update.clone()), None);
-        self.fail(&update, why, now)
+        Some(update)
     }
 }

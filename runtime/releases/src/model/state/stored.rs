@@ -27,6 +27,10 @@ struct Stored {
     is_peer_late: bool,
     #[serde(default, skip_serializing_if = "Not::not")]
     is_abandoned: bool,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    is_withdrawn: bool,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    is_repeatable: bool,
     #[serde(default)]
     held_since: Option<Timestamp>,
     #[serde(default)]
@@ -101,7 +105,12 @@ impl<'de> Deserialize<'de> for Update {
             baseline: stored.baseline,
             basis: if stored.is_recovery { Basis::RecoveredData } else { Basis::Objects },
             copy: stored.copy,
-            undo: if stored.is_abandoned { Undo::Abandoned } else { Undo::Failed },
+            is_repeatable: stored.is_repeatable,
+            undo: match (stored.is_abandoned, stored.is_withdrawn) {
+                (true, _) => Undo::Abandoned,
+                (_, true) => Undo::Withdrawn,
+                _ => Undo::Failed,
+            },
         })
     }
 }
@@ -116,6 +125,8 @@ impl Serialize for Update {
             awaits_peer: self.awaits_peer(),
             is_peer_late: self.stage == Stage::Trial(PeerWait::Late),
             is_abandoned: self.undo == Undo::Abandoned,
+            is_withdrawn: self.undo == Undo::Withdrawn,
+            is_repeatable: self.is_repeatable,
             held_since: self.held_since,
             snapshot: self.snapshot.clone(),
             post_hooks: self.post_hooks,

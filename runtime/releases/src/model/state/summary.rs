@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use sampan_api::phases::ReleasePhase;
 use serde_json::{Value, json};
 
-use super::{Failure, Progress, Rollout, SourceErrorCause, Status, Step, Update};
+use super::{Failure, Progress, Rollout, SourceErrorCause, Status, Step, Undo, Update};
 
 impl Status {
     /// Derives the phase, the message and the conditions.
@@ -40,7 +40,9 @@ impl Status {
         if let Some(next) = &self.next {
             return match failed {
                 Some(failed) if self.is_overdue() => (ReleasePhase::Failed, failed),
-                Some(failed) if next.step() >= Step::RollingBack => (ReleasePhase::RollingBack, failed),
+                Some(failed) if next.step() >= Step::RollingBack && next.undo == Undo::Failed => {
+                    (ReleasePhase::RollingBack, failed)
+                }
                 _ => {
                     // An update may wait for days, and must not hide what happens to the running release meanwhile.
                     let unready =

@@ -39,6 +39,8 @@ pub(crate) struct Update {
     pub(crate) basis: Basis,
     /// The name of the copy of its claims.
     pub(crate) copy: Option<String>,
+    /// Whether its hooks and Jobs may run again after an interruption: the data that they can write has a copy, or is new.
+    pub(crate) is_repeatable: bool,
     /// Why it is rolled back, if it is.
     pub(crate) undo: Undo,
 }
@@ -131,6 +133,8 @@ pub(crate) enum Undo {
     Failed,
     /// It waited for a peer, and is no longer wanted.
     Abandoned,
+    /// It was interrupted, or an older version is wanted. Its data goes back, and it is not barred.
+    Withdrawn,
 }
 
 /// How far the hooks of one event have come. This is the record of their runs.
@@ -161,6 +165,7 @@ pub(crate) struct Switch {
     pub(crate) basis: Basis,
     /// The copy to make before anything else.
     pub(crate) copy: Option<DataCopy>,
+    pub(crate) is_repeatable: bool,
     /// What its user should know, with the reasons of the events.
     pub(crate) remarks: Vec<(ReleaseReason, String)>,
 }
@@ -186,6 +191,10 @@ pub(crate) enum Report {
     Done,
     /// Pods would not start without these objects.
     Missing(Vec<Input>),
+    /// The update cannot go on, and the release is not at fault.
+    Interrupted(String),
+    /// A hook or a Job was interrupted, and has no data that must go back before it runs again.
+    RunAgain(String),
     /// The release is at fault.
     Failed(String),
 }
@@ -208,6 +217,7 @@ impl Update {
             baseline: Baseline::default(),
             basis: Basis::Objects,
             copy: None,
+            is_repeatable: false,
             undo: Undo::Failed,
         }
     }
