@@ -113,12 +113,18 @@ fn a_release_is_down_without_a_version_and_only_warns_of_updates_and_peers() {
     let waiting = || pod("poller", "Running", &[("sampan.dev/WaitingForPeer", "True")]);
     let mut fleet = release(json!({"phase": "Stopped"}));
     fleet["spec"] = json!({"siteSelector": {}});
-    let table: [(Vec<Value>, &[&str]); 8] = [
+    let table: [(Vec<Value>, &[&str]); 9] = [
         (vec![release(json!({"phase": "Rejected"}))], &["Failed NoRunningVersion r"]),
         (vec![release(json!({"phase": "Applying"}))], &["NotReady NoRunningVersion r"]),
         (vec![release(json!({"phase": "Waiting", "current": current}))], &[]),
         (vec![release(json!({"phase": "RolledBack", "current": current}))], &["Warning UpdateFailed r"]),
         (vec![fleet], &["Warning UpdateFailed r"]),
+        (
+            vec![release(
+                json!({"phase": "Ready", "current": current, "keptData": [{"claim": "shop/data"}]}),
+            )],
+            &["Warning DataSetAside r"],
+        ),
         (vec![unready()], &["NotReady ReleaseNotReady r"]),
         (vec![unready(), waiting()], &["NotReady ReleaseNotReady r", "Warning WaitingForPeer poller"]),
         (

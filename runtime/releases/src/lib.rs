@@ -21,7 +21,10 @@ mod model;
 mod node;
 mod sources;
 
-pub use api::{DataVersion, DataVersions, ReleaseName, cluster_versions, needed_bundles, site_versions};
+pub use api::{
+    DataVersion, DataVersions, ReleaseName, RequestError, accept_kept_data, cluster_versions,
+    forget_kept_data, needed_bundles, release_needing, roll_back, site_versions,
+};
 pub use leader::restore::{MAX_REPORT_SIZE, admit_node};
 pub use leader::{Grants, controller, restart};
 pub use machine::{Machine, store};

@@ -200,6 +200,7 @@ pub(super) fn trim_release(release: &mut DynamicObject) {
         "phase": field("/status/phase"),
         "message": field("/status/message"),
         "unready": field("/status/unready"),
+        "keptData": field("/status/keptData"),
         "awaitsPeer": field("/status/awaitsPeer"),
         "conditions": [{"type": "Ready", "lastTransitionTime": field("/status/conditions/0/lastTransitionTime")}],
     }});

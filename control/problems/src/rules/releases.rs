@@ -1,15 +1,44 @@
-//! Releases whose applications do not run or whose updates have failed, and sites that are ahead of a restored database.
+//! Releases whose applications do not run, whose updates have failed or whose rollbacks have kept data, and sites that are
+//! ahead of a restored database.
 
 use sampan_api::phases::ReleasePhase;
-use sampan_api::sites::AHEAD_PREFIX;
+use sampan_api::sites::{AHEAD_PREFIX, NAMESPACE_PREFIX};
 use serde_json::Value;
 
-use super::fields::{condition, name_of, problem, site_of, text, transition};
+use super::fields::{condition, items, name_of, problem, site_of, text, transition};
 use crate::Severity::{Failed, NotReady, Warning};
 use crate::inspection::Relation;
 use crate::{Inspection, Problem};
 
 pub(crate) fn release(inspection: &mut Inspection, release: &Value) {
+    state(inspection, release);
+    kept_data(inspection, release);
+}
+
+/// Data that a rollback has taken out of claims may be readings or orders that somebody misses.
+fn kept_data(inspection: &mut Inspection, release: &Value) {
+    let kept = items(release, "/status/keptData");
+    let Some(latest) = kept.first() else { return };
+    let [claim, version, node, path] =
+        ["/claim", "/version", "/node", "/path"].map(|field| text(latest, field));
+    let mut message = format!(
+        "the rollback of version {version} has moved data of the claim {claim} to {path} on node {node}"
+    );
+    if kept.len() > 1 {
+        message = format!("{message}; {} more directories are kept", kept.len() - 1);
+    }
+    let name = name_of(release);
+    let site = name.namespace.strip_prefix(NAMESPACE_PREFIX).map(|site| format!(" --site {site}"));
+    let cure = format!(
+        "copy what you need from there; then delete it with 'sampan volume rm {node} {path}', or leave it with \
+         'sampan release accept {}{}'",
+        name.name,
+        site.unwrap_or_default()
+    );
+    inspection.report(problem(name, Warning, "DataSetAside", message, cure), Relation::None);
+}
+
+fn state(inspection: &mut Inspection, release: &Value) {
     let name = name_of(release);
     let has = |pointer| release.pointer(pointer).is_some_and(|value| !value.is_null());
     let phase: ReleasePhase = text(release, "/status/phase").parse().unwrap_or_default();

@@ -19,6 +19,7 @@ pub(crate) mod kubectl_advice;
 mod new;
 mod node_replace;
 mod proxy_variables;
+mod release;
 mod snapshot;
 mod support_bundle;
 mod upgrade;
@@ -76,6 +77,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         Command::Dashboard(_) => Err(DASHBOARD.refusal("sampan dashboard")),
         Command::Image(args) => image::run(args),
         Command::Bundle(args) => bundle::run(args),
+        Command::Release(args) => release::run(args),
         Command::Snapshot(args) if const { CONTROL_PLANE.is_built } => snapshot::run(args),
         Command::Snapshot(_) => Err(CONTROL_PLANE.refusal("sampan snapshot")),
         Command::Volume(args) => volume::run(args),

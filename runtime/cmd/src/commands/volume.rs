@@ -1,5 +1,6 @@
 //! `sampan volume`: the directories that nodes keep for claims, with those that no volume names any more.
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,14 +23,23 @@ const CONCURRENT_CALLS: usize = 16;
 /// The time limit for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Whether the user agrees to the loss of a copy that a rollback may need.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Consent {
+    Given,
+    Ask,
+}
+
 pub(super) fn run(args: VolumeArgs) -> Result<ExitCode, CommandError> {
     if let VolumeCommand::Recreate { claim } = &args.command {
         let target = Target::select(Access::Change, args.connection)?;
         return sampan_base::runtime::current_thread()?.block_on(recreate(&target, claim));
     }
-    if let VolumeCommand::Rm { node, path } = &args.command {
+    if let VolumeCommand::Rm { node, path, force } = &args.command {
         let target = Target::select(Access::Change, args.connection)?;
-        return sampan_base::runtime::current_thread()?.block_on(Box::pin(remove(&target, node, path)));
+        let consent = if *force { Consent::Given } else { Consent::Ask };
+        return sampan_base::runtime::current_thread()?
+            .block_on(Box::pin(remove(&target, node, path, consent)));
     }
     let target = Target::select(Access::Read, args.connection)?;
     // Without retries, an offline node is reported at once.
@@ -49,7 +59,7 @@ async fn recreate(target: &Target, claim: &str) -> Result<ExitCode, CommandError
     Ok(ExitCode::SUCCESS)
 }
 
-async fn remove(target: &Target, node: &str, path: &str) -> Result<ExitCode, CommandError> {
+async fn remove(target: &Target, node: &str, path: &str, consent: Consent) -> Result<ExitCode, CommandError> {
     let client = target.client(Retry::Never)?;
     let listed = directories(&client, node).await?;
     let Some(directory) = listed.iter().find(|directory| directory.path == path.trim_end_matches('/')) else {
@@ -57,10 +67,39 @@ async fn remove(target: &Target, node: &str, path: &str) -> Result<ExitCode, Com
             "node {node} keeps no directory {path}; 'sampan volume ls' lists them"
         )));
     };
+    if directory.role == Role::Copy && consent == Consent::Ask {
+        let needing = sampan_releases::release_needing(&client, &directory.path).await;
+        if let Some(release) = needing.with_context(|| "failed to read the Releases".to_owned())? {
+            confirm(&release)?;
+        }
+    }
     let removed = sampan_recovery::claim::remove_kept(&client, node, directory).await;
     removed.with_context(|| format!("failed to remove {path}"))?;
     super::print(&format!("removed {path} from node {node}\n"));
+    if directory.role == Role::Replaced {
+        // Otherwise the leader finds it gone a little later.
+        drop(sampan_releases::forget_kept_data(&client, node, &directory.path).await);
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Goes on only if the user says that a Release may lose its way back.
+fn confirm(release: &str) -> Result<(), CommandError> {
+    let risk = format!(
+        "this is the only copy from before the update of release {release}; without it, a rollback leaves the previous \
+         version on the new version's data"
+    );
+    if !std::io::stdin().is_terminal() {
+        return Err(CommandError::new(format!("{risk}. --force deletes it nevertheless")));
+    }
+    sampan_base::output::print_notice(&risk);
+    super::print("Delete it? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).with_context(|| "failed to read the answer".to_owned())?;
+    if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+        return Err(CommandError::new("the copy stays"));
+    }
+    Ok(())
 }
 
 /// Prints the table. It fails if that lacks a node. `patient` reads objects, and `client` calls nodes.

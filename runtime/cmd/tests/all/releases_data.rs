@@ -186,6 +186,37 @@ async fn a_release_fails_for_a_dead_service_and_for_a_failed_job_that_would_dele
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollback_by_hand_takes_back_a_migration_whose_data_is_a_problem_until_it_is_accepted() {
+    let (vendor, mut server) = (Vendor::new(), crate::unattended::gateway(&[]));
+    server.start().await;
+    let (site, data) = (Site(server.client().await), server.data_dir());
+    site.configure(json!({"minReady": "0s"})).await;
+    let chart = |version: &str, price: &str| {
+        let script = format!("echo {price} >/data/price");
+        vendor.pack(version, &[claim("data"), hook("migrate", "pre-install,pre-upgrade", ("0", ""), &script)])
+    };
+    let refusal = |arguments: &[&str]| {
+        let output = server.run(arguments);
+        assert!(!output.status.success(), "{arguments:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    assert!(vendor.wait(&chart("1", "5"), &data).0);
+    assert!(refusal(&["release", "rollback", "shop"]).contains("no version is on trial or on probation"));
+    assert!(vendor.wait(&chart("2", "500"), &data).0);
+    let listed = server.ok(&["volume", "ls"]);
+    let copy = listed.lines().find(|row| row.contains(" Copy ")).unwrap().split_whitespace().last().unwrap();
+    assert!(refusal(&["volume", "rm", "gateway", copy]).contains("the only copy"));
+
+    let said = server.ok(&["release", "rollback", "shop"]);
+    assert!(said.contains("sampan-replaced") && said.contains("Version 1 runs again"), "{said}");
+    assert_eq!(std::fs::read_to_string(directory(&site, "data").await.join("price")).unwrap(), "5\n");
+    let kept = site.get(RELEASE).await["status"]["keptData"][0]["path"].as_str().unwrap().to_owned();
+    assert!(server.ok(&["release", "accept", "shop"]).contains(&kept));
+    assert!(site.get(RELEASE).await["status"]["keptData"].is_null());
+    assert_eq!(std::fs::read_to_string(format!("{kept}/price")).unwrap(), "500\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_a_rollback_nor_a_restore_repeats_a_run_and_a_failed_one_leaves_its_log() {
     let (vendor, mut server) = (Vendor::new(), crate::unattended::gateway(&[]));
     server.start().await;
@@ -219,7 +250,8 @@ async fn neither_a_rollback_nor_a_restore_repeats_a_run_and_a_failed_one_leaves_
     server.start().await;
     let (has_succeeded, output) = vendor.wait(&third, &data);
     assert!(has_succeeded, "{output}");
-    assert_eq!(std::fs::read_to_string(log).unwrap(), "job-1\nhook-2\nhook-3\njob-3\n");
+    // The rollback has taken back the work of version 2.
+    assert_eq!(std::fs::read_to_string(log).unwrap(), "job-1\nhook-3\njob-3\n");
     let site = Site(server.client().await);
     site.until(&format!("{CORE}/events"), &|events| events.to_string().contains("AlreadySucceeded")).await;
 }

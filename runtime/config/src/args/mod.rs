@@ -20,6 +20,7 @@ mod new;
 mod oidc;
 mod pods;
 mod registry;
+mod release;
 mod snapshot;
 mod upgrade;
 mod values;
@@ -43,6 +44,7 @@ pub use new::{Language, NewArgs, Template};
 pub use oidc::OidcArgs;
 pub use pods::{LogStorageArg, PodArgs};
 pub use registry::RegistryArgs;
+pub use release::{ReleaseArgs, ReleaseCommand};
 pub use snapshot::{
     BucketLookupType, ChecksumType, OnExistingData, OnOtherKeys, RestoreDataArgs, S3Args, SaveDataArgs,
     SnapshotArgs, SnapshotCommand, SnapshotTargetArgs,
@@ -121,6 +123,8 @@ pub enum Command {
     Image(ImageArgs),
     /// Create and apply bundles: signed files with images and manifests, for machines without a network.
     Bundle(BundleArgs),
+    /// Roll back an update by hand, or accept the data that a rollback has moved aside.
+    Release(ReleaseArgs),
     /// Save, inspect and restore snapshots of the database.
     Snapshot(SnapshotArgs),
     /// Inspect the data of persistent volumes on the nodes' disks.

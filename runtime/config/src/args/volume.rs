@@ -25,6 +25,9 @@ pub enum VolumeCommand {
         node: String,
         /// The directory's path there, as it is listed.
         path: String,
+        /// Do not ask before deleting a copy that a rollback may still need
+        #[arg(long)]
+        force: bool,
     },
     /// Begin with an empty directory for a claim that has lost its own, and whose pods wait for it.
     Recreate {

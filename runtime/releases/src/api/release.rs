@@ -27,7 +27,7 @@ use crate::model::workloads::{items, text};
 
 const API_VERSION: &str = "sampan.dev/v1";
 const KIND: &str = "Release";
-const SITE_KIND: &str = "SiteRelease";
+pub(super) const SITE_KIND: &str = "SiteRelease";
 pub(crate) const COLLECTION: &str = "/apis/sampan.dev/v1/releases";
 /// The field manager, and the source of events.
 pub(crate) const COMPONENT: &str = "sampan-releases";

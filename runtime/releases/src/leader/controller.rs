@@ -45,7 +45,8 @@ pub fn run(client: kube::Client, machine: Arc<Machine>) -> BoxFuture<'static, ()
         Event::Listed(object) | Event::Put(object) => {
             let (name, identity) = (object.name_any(), (object.uid(), object.metadata.generation));
             let of = |member: &str| object.data.get("status").and_then(|status| status.get(member));
-            let offers = hash(&json!([of("available"), of("current"), of("rejected")]));
+            let offers =
+                hash(&json!([of("available"), of("current"), of("rejected"), of("rollbackRequest")]));
             running.retain(|previous, one| *previous != name || one.identity == identity);
             let one = running.entry(name.clone()).or_insert_with(|| {
                 let signals = Arc::new(Signals::default());

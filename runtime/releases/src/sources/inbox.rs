@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::write;
 use crate::model::package::version_of;
-use crate::model::state::{self, OfferError, Origin, Permission, Progress, Status};
+use crate::model::state::{self, ClaimDirectory, KeptData, OfferError, Origin, Permission, Progress, Status};
 
 /// How often a waiting command reads the status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -150,12 +150,17 @@ impl Inbox {
     /// What the update to a bundle has to tell, such as the claims that it has kept.
     #[must_use]
     pub fn remarks(&self, bundle: &Bundle) -> Vec<String> {
-        let remarks =
-            read::<Status>(&self.status_file(&bundle.contents.name)).and_then(|status| status.remarks);
-        remarks
-            .filter(|remarks| remarks.digest == bundle.digest.to_string())
-            .map(|remarks| remarks.lines)
-            .unwrap_or_default()
+        let status = read::<Status>(&self.status_file(&bundle.contents.name)).unwrap_or_default();
+        let mut lines = status.remarks_on(&bundle.digest.to_string()).to_vec();
+        // The rollback before a downgrade belongs to another bundle, and an earlier one may have gone unnoticed.
+        for KeptData { directory: ClaimDirectory { claim, node, path }, version } in &status.kept_data {
+            if !lines.iter().any(|line| line.contains(path)) {
+                lines.push(format!(
+                    "The rollback of version {version} has moved data of the claim {claim} to {path} on node {node}"
+                ));
+            }
+        }
+        lines
     }
 
     /// Whether a release with the bundle's name runs, by what this server last knew.

@@ -135,7 +135,8 @@ pub(super) async fn changed_secrets(
 
 /// The directories of claims on a node.
 pub(super) async fn directories(release: &Release, node: &str) -> Result<Vec<Directory>, Fault> {
-    match release.applier.request(Method::GET, &directory::list_path(&escape(node)), None).await {
+    let path = format!("{}?{}", directory::list_path(&escape(node)), directory::WITH_COPIES);
+    match release.applier.request(Method::GET, &path, None).await {
         Ok(list) => Ok(serde_json::from_value(list).unwrap_or_default()),
         // A node of version 0.4 neither lists nor recovers directories.
         Err(error) if matches!(error.code(), 404 | 405) => Ok(Vec::new()),

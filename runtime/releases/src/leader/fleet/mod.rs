@@ -241,7 +241,8 @@ impl Fleet {
                     let nodes_changed =
                         std::mem::replace(&mut task.nodes, state.nodes.clone()) != state.nodes;
                     task.signals.nodes_changed.fetch_or(nodes_changed, Ordering::Relaxed);
-                    if has_changed || nodes_changed || state.summary.is_none() {
+                    let is_needed = state.summary.as_ref().is_none_or(|summary| summary.has_rollback_request);
+                    if has_changed || nodes_changed || is_needed {
                         task.signals.changed.notify_one();
                     }
                     task

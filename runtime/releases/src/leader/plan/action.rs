@@ -80,7 +80,7 @@ pub(crate) enum Query {
     Snapshot(Version, Version),
     /// `has_inventory`: whether objects are recorded as the Release's.
     Inventory,
-    /// `directories`: the directories of claims on a node.
+    /// `directories`: the directories of claims on a node, with their copies and what those have replaced.
     Directories(String),
     /// `changed_secrets`: a sentence for each live Secret that gets other values, also by the hooks of these events.
     ChangedSecrets(Version, [Option<HookEvent>; 2]),

@@ -38,6 +38,8 @@ pub(crate) enum Change {
     ClaimLeft(Box<Update>, String, String),
     /// The copy with this name is removed from the nodes.
     CopyGone(String),
+    /// This directory with kept data is no longer on its node.
+    KeptDataGone(ClaimDirectory),
     /// A rejected update has what it lacked.
     Retry(Failure),
     /// The nodes of a site that was ahead may connect again.
@@ -98,6 +100,7 @@ impl Change {
             }
             Self::ClaimLeft(update, claim, why) => return status.leave_claim(update, claim, why, now),
             Self::CopyGone(name) => status.copies.retain(|copy| copy.name != *name),
+            Self::KeptDataGone(gone) => status.kept_data.retain(|kept| kept.directory != *gone),
             Self::Retry(rejection) => status.rejected.retain(|rejected| rejected != rejection),
             Self::Admit => {
                 if let Some(ahead) = &mut status.ahead {

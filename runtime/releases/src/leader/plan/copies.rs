@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::action::{Effect, Obstacle, Query};
 use super::change::Change;
-use super::turn::{Flow, MIN_PAUSE, Milestone, Turn, failed, pending};
-use crate::model::state::{ClaimDirectory, DataCopy, Report, Stage, Step, Undo, Update};
+use super::turn::{Flow, MIN_PAUSE, Milestone, Situation, Turn, attempt, failed, pending};
+use crate::model::state::{ClaimDirectory, DataCopy, KeptData, Report, Stage, Step, Undo, Update};
 use crate::model::workloads::is;
 
 fn paths_by_node(copy: &DataCopy) -> BTreeMap<&str, Vec<String>> {
@@ -136,6 +136,29 @@ pub(super) fn discard(turn: &mut Turn<'_>) -> Flow<()> {
             turn.changes.push(Change::CopyGone(copy.name.clone()));
         }
     }
+    Ok(())
+}
+
+/// Forgets the kept data that somebody has removed from its node.
+pub(super) fn forget_removed(turn: &mut Turn<'_>) -> Flow<()> {
+    let Situation { status, instant: now, .. } = turn.at;
+    let is_due = turn.memory.kept_data_checked.is_none_or(|checked| now - checked >= turn.at.max_pause());
+    // A node that is slow to respond must not hold up an update.
+    if !is_due || status.next.is_some() {
+        return Ok(());
+    }
+    for KeptData { directory, .. } in &status.kept_data {
+        let is_gone = match node(turn, &directory.node)? {
+            Some(node) if is(node, "Ready") => attempt(turn.directories(&directory.node))?
+                .is_ok_and(|listed| listed.iter().all(|one| one.path != directory.path)),
+            Some(_) => false,
+            None => true,
+        };
+        if is_gone {
+            turn.changes.push(Change::KeptDataGone(directory.clone()));
+        }
+    }
+    turn.memory.kept_data_checked = Some(now);
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 //! installed the application, or the database was lost. Install hooks would then set up over its data.
 
 use sampan_api::phases::ReleaseReason;
-use sampan_volumes::directory::{self, Directory};
+use sampan_volumes::directory::{self, Directory, Role};
 use serde_json::Value;
 
 use super::action::{Found, Query, Version};
@@ -50,7 +50,7 @@ fn find_data(turn: &Turn<'_>, version: &Version) -> Flow<Option<String>> {
         let is_own =
             |claim| version.objects.iter().chain(&version.hooks).any(|object| has_claim(object, claim));
         let is_new = begun.iter().any(|volume| one.path.contains(volume));
-        !one.is_empty && !is_new && one.claim().is_some_and(is_own)
+        one.role == Role::Volume && !one.is_empty && !is_new && one.claim().is_some_and(is_own)
     };
     for node in turn.nodes()? {
         let is_reached = turn.at.site.is_some() || version.reaches(node);
@@ -58,9 +58,7 @@ fn find_data(turn: &Turn<'_>, version: &Version) -> Flow<Option<String>> {
             continue;
         }
         let name = text(node, "/metadata/name");
-        let directories =
-            turn.need(turn.seen.directories.get(name), || Query::Directories(name.to_owned()))?;
-        if let Some(found) = directories.iter().find(is_data) {
+        if let Some(found) = turn.directories(name)?.iter().find(is_data) {
             return Ok(Some(format!("data in {} on node {name}", found.path)));
         }
     }

@@ -118,7 +118,8 @@ fn tend_leftovers(turn: &mut Turn<'_>) -> Flow<()> {
     inputs::retry_rejected(turn)?;
     copies::recall(turn)?;
     guard::disarm(turn)?;
-    copies::discard(turn)
+    copies::discard(turn)?;
+    copies::forget_removed(turn)
 }
 
 /// Works on the update, and reports to its state machine.

@@ -11,6 +11,7 @@ use sampan_api::phases::ReleaseReason;
 use sampan_kinds::window::Window;
 use sampan_manifests::Target;
 use sampan_runs::Runs;
+use sampan_volumes::directory::Directory;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -65,6 +66,8 @@ pub(crate) struct Memory {
     pub(super) guards_asked: Option<Instant>,
     /// The copy of which the nodes have said that they have not put it back.
     pub(super) recalled: Option<String>,
+    /// When the nodes were last asked whether they still have the kept data.
+    pub(super) kept_data_checked: Option<Instant>,
     pub(super) monitored: Option<Monitored>,
 }
 
@@ -276,6 +279,10 @@ impl<'a> Turn<'a> {
 
     pub(super) fn claims(&self) -> Flow<&'a [Value]> {
         self.need(self.seen.claims.as_deref(), || Query::Claims)
+    }
+
+    pub(super) fn directories(&self, node: &str) -> Flow<&'a [Directory]> {
+        self.need(self.seen.directories.get(node).map(Vec::as_slice), || Query::Directories(node.to_owned()))
     }
 
     pub(super) fn get(&self, path: String) -> Flow<Option<&'a Value>> {

@@ -57,14 +57,26 @@ impl Status {
         self.copy_of(update).filter(|copy| copy.covers(run)).map(|copy| copy.name.clone())
     }
 
-    /// The copies that no rollback can need any more.
-    pub(crate) fn unneeded_copies(&self) -> Vec<&DataCopy> {
-        let unneeded = self.copies.iter().filter(|copy| {
+    /// The copies of the update in progress and of the probations.
+    pub(crate) fn needed_copies(&self) -> impl Iterator<Item = &DataCopy> {
+        self.copies.iter().filter(|copy| {
             let of_probations = self.probations().map(|probation| &probation.copy);
             let mut needed = self.next.iter().map(|next| &next.copy).chain(of_probations);
-            !needed.any(|name| name.as_ref() == Some(&copy.name))
-        });
-        unneeded.collect()
+            needed.any(|name| name.as_ref() == Some(&copy.name))
+        })
+    }
+
+    /// The copies that no rollback can need any more.
+    pub(crate) fn unneeded_copies(&self) -> Vec<&DataCopy> {
+        self.copies
+            .iter()
+            .filter(|copy| self.needed_copies().all(|needed| needed.name != copy.name))
+            .collect()
+    }
+
+    /// The sentences about the update to the bundle with this digest.
+    pub(crate) fn remarks_on(&self, digest: &str) -> &[String] {
+        self.remarks.as_ref().filter(|remarks| remarks.digest == digest).map_or(&[], |remarks| &remarks.lines)
     }
 
     /// Records that the rollback of an update leaves a claim as it is, and its copy too.

@@ -9,6 +9,7 @@
 
 mod advance;
 mod ahead;
+mod by_hand;
 mod copy;
 mod data;
 mod missing;
@@ -87,12 +88,15 @@ pub(crate) struct Status {
     pub(crate) owed_hooks: Option<HookEvent>,
     /// Present while the running release can still be rolled back.
     pub(crate) probation: Option<Probation>,
+    /// The digest of the bundle that a user wants rolled back. Clients set it, and the leader removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rollback_request: Option<String>,
     /// The objects that no release has any more, and that pruning has kept.
     pub(crate) kept: Vec<Target>,
     /// The copies of claims that nodes may have.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) copies: Vec<DataCopy>,
-    /// What rollbacks have moved out of claims, the latest first.
+    /// What rollbacks have moved out of claims, the latest first, until it is removed or accepted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) kept_data: Vec<KeptData>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -347,7 +351,9 @@ impl Status {
             // A rejection with other variables says nothing about these.
             self.rejected.retain(|rejected| rejected.variables.as_ref().is_none_or(|then| then == variables));
         }
-        self.plan_update(desired, now)
+        let mut events = self.follow_rollback_request(now);
+        events.extend(self.plan_update(desired, now));
+        events
     }
 
     /// The part of [`Self::plan`] that sites share. They have their own rule for which rejections are outdated.

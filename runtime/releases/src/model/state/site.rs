@@ -63,6 +63,7 @@ pub(crate) struct SiteSummary {
     /// [`Step::Checking`].
     pub(crate) next: Option<(RevisionKey, Step)>,
     pub(crate) awaits_wave: bool,
+    pub(crate) has_rollback_request: bool,
     /// The revisions that were rejected or have failed, with the causes.
     pub(crate) failures: Vec<(RevisionKey, String)>,
     /// The bundles and the Release's variables that the site may still read.
@@ -128,6 +129,7 @@ impl Status {
         now: Timestamp,
     ) -> Vec<PendingEvent> {
         let mut events = self.follow_restore(assignment.reported.as_ref());
+        events.extend(self.follow_rollback_request(now));
         self.expire_rejections(generation, now);
         self.drop_outdated_rejections(assignment, own);
         self.restriction.clone_from(&assignment.restriction);
@@ -178,6 +180,7 @@ impl Status {
             lowest_version: self.ahead.as_ref().map(|ahead| ahead.version.clone()),
             next: self.next.as_ref().map(|next| (next.revision.key(), step(next))),
             awaits_wave: self.awaits_wave,
+            has_rollback_request: self.rollback_request.is_some(),
             failures: self.rejected.iter().chain(&self.failed).map(cause).collect(),
             bundles: self.bundles().chain(&self.previous).cloned().collect(),
             variables: self.revisions().map(|revision| revision.key().variables).collect(),
