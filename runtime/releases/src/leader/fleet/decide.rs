@@ -189,6 +189,7 @@ pub(super) fn decide(status: &mut Status, observed: &Observed<'_>, now: Timestam
         let verdict = is_active.then(|| rollout.waves.advance(&observed.selection.policy, &members, now));
         record_late(rollout, observed);
         rollout.sites = count(rollout, &members, observed);
+        rollout.repairing = count_repairing(rollout, &members, observed);
         let sites = describe(rollout.sites, &members, observed);
         rollout.message = match &verdict {
             Some(Verdict::Running(state)) => format!("version {version} is in {state}; it runs at {sites}"),
@@ -309,6 +310,16 @@ fn count(rollout: &Rollout, members: &[Member<'_>], observed: &Observed<'_>) -> 
     counts
 }
 
+/// How many sites that are online have not applied the bundle since it was last offered again.
+fn count_repairing(rollout: &Rollout, members: &[Member<'_>], observed: &Observed<'_>) -> usize {
+    let is_behind = |state: &SiteState| {
+        !observed.is_held_or_pinned(state)
+            && state.summary.as_ref().is_some_and(|it| it.repairs < rollout.repairs)
+    };
+    let online = members.iter().filter(|member| member.is_online);
+    online.filter(|member| observed.sites.get(member.name).is_some_and(is_behind)).count()
+}
+
 /// Such as `16 of 20 sites, 3 offline, 1 failed (shop-7)`.
 fn describe(counts: SiteCounts, members: &[Member<'_>], observed: &Observed<'_>) -> String {
     let failed = members.iter().find(|member| matches!(member.progress, Progress::Failed(_)));
@@ -405,6 +416,7 @@ pub(super) fn assign(status: &Status, observed: &Observed<'_>, name: &str, state
         wanted: status.current.clone(),
         ahead,
         restriction,
+        repairs: rollout.repairs,
         ..following
     }
 }

@@ -135,7 +135,7 @@ pub(super) fn request(
             // Somebody may have made a failed Job again by hand.
             known => found(turn, version, job, &runs)?.or(known),
         };
-        let is_asked = turn.at.status.is_repeat() && turn.at.site.is_none();
+        let is_asked = turn.at.status.is_repeat() && (turn.at.site.is_none() || turn.at.status.owes_repair);
         let occasion = if is_touched(job.position) || job.has_ttl || is_asked {
             Occasion::Change
         } else {

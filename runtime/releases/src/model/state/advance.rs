@@ -125,6 +125,7 @@ impl Status {
         self.runs = Some(switch.runs.clone());
         self.copies.extend(switch.copy.clone());
         self.remarks = None;
+        self.owes_repair = false;
         if let Some(probation) = &mut self.probation {
             // Restarts from here on are not the running release's fault.
             probation.tally.pods = None;

@@ -131,6 +131,12 @@ pub(crate) struct Status {
     /// Whether the site's update must not switch, because no wave has admitted it yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) awaits_wave: bool,
+    /// The latest of its Release's [`Rollout::repairs`] that the site has heard of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) repairs: Option<u64>,
+    /// Whether the site is to apply its running revision again, and has not switched yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) owes_repair: bool,
     /// The bundles that the site has rejected and will check again. Its nodes keep the images meanwhile.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) rejected_bundles: Vec<Bundle>,

@@ -131,6 +131,9 @@ impl Status {
             // Whoever applies the running bundle again wants its objects applied anew.
             self.next.take_if(|next| matches!(next.stage, Stage::Trial(_)));
         }
+        if let Some(rollout) = self.rollout.as_mut().filter(|_| is_running) {
+            rollout.repairs += 1;
+        }
         self.rejected.clear();
         self.available = Some(bundle);
         Ok(())

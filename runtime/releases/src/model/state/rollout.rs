@@ -45,6 +45,9 @@ pub(crate) struct Rollout {
     /// The bundles that sites may need, and the keys of the variables.
     pub(crate) bundles: Vec<Bundle>,
     pub(crate) variables: BTreeSet<String>,
+    /// How often the good revision's bundle was applied again, and how many sites that are online have yet to follow.
+    pub(crate) repairs: u64,
+    pub(crate) repairing: usize,
     /// Why the selector or the policy cannot be used.
     pub(crate) invalid: Option<String>,
     /// Whether the target was the update in progress at the last decision.
@@ -80,7 +83,9 @@ impl Rollout {
 
     /// What has become of the good revision at the sites.
     pub(super) fn progress(&self) -> Progress {
-        if self.sites.updated == 0 {
+        if self.repairing > 0 {
+            Progress::Pending(format!("Applying: {} sites have yet to apply it again", self.repairing))
+        } else if self.sites.updated == 0 {
             Progress::Failed(format!(
                 "no site runs it: {}",
                 self.ahead_message.as_ref().unwrap_or(&self.message)

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use sampan_bundle::Variables;
 use serde::{Deserialize, Serialize};
 
-use super::{Bundle, Desired, Failure, PendingEvent, Revision, Round, Status, Step, Update};
+use super::{Bundle, Desired, Failure, PendingEvent, Revision, Round, Stage, Status, Step, Update};
 
 /// Separates the two keys in a site's [`Revision::variables`].
 const SEPARATOR: char = '+';
@@ -42,6 +42,8 @@ pub(crate) struct Assignment {
     /// Whether a change of the variables begins no update either.
     pub(crate) is_suspended: bool,
     pub(crate) restriction: Option<String>,
+    /// See [`super::Rollout::repairs`].
+    pub(crate) repairs: u64,
     /// The site's own variables.
     pub(crate) variables: Variables,
     pub(crate) time_zone: Option<String>,
@@ -64,6 +66,8 @@ pub(crate) struct SiteSummary {
     pub(crate) next: Option<(RevisionKey, Step)>,
     pub(crate) awaits_wave: bool,
     pub(crate) has_rollback_request: bool,
+    /// How many repairs it has completed.
+    pub(crate) repairs: u64,
     /// The revisions that were rejected or have failed, with the causes.
     pub(crate) failures: Vec<(RevisionKey, String)>,
     /// The bundles and the Release's variables that the site may still read.
@@ -120,6 +124,24 @@ impl Status {
         }
     }
 
+    /// Notes that the Release's bundle was applied again since the site last heard.
+    fn follow_repairs(&mut self, assignment: &Assignment) {
+        if assignment.repairs <= self.repairs.unwrap_or_default() {
+            return;
+        }
+        self.repairs = Some(assignment.repairs);
+        let Some(current) = self.current.clone() else { return };
+        if assignment.wanted.as_ref().is_none_or(|wanted| wanted.bundle.digest != current.bundle.digest) {
+            return;
+        }
+        self.owes_repair = true;
+        self.failed.retain(|failure| !failure.concerns(&current));
+        self.rejected.retain(|rejected| !rejected.concerns(&current));
+        if self.is_repeat() {
+            self.next.take_if(|next| matches!(next.stage, Stage::Trial(_)));
+        }
+    }
+
     /// [`Self::plan`] for a site. `own` is the key of its own variables.
     pub(crate) fn follow(
         &mut self,
@@ -130,6 +152,7 @@ impl Status {
     ) -> Vec<PendingEvent> {
         let mut events = self.follow_restore(assignment.reported.as_ref());
         events.extend(self.follow_rollback_request(now));
+        self.follow_repairs(assignment);
         self.expire_rejections(generation, now);
         self.drop_outdated_rejections(assignment, own);
         self.restriction.clone_from(&assignment.restriction);
@@ -154,7 +177,7 @@ impl Status {
         let wanted = candidate.or(otherwise.filter(|wanted| !self.is_refused(wanted)));
         let variables = wanted.as_ref().or(self.current.as_ref()).map(with_own).unwrap_or_default();
         // A first release whose trial was cut short is tried again, also if the variables are changed back.
-        let needs_trial = self.is_unproven && !assignment.is_suspended;
+        let needs_trial = self.owes_repair || (self.is_unproven && !assignment.is_suspended);
         let is_new = |bundle: &Bundle| {
             needs_trial || self.current.as_ref().is_none_or(|current| current.bundle.digest != bundle.digest)
         };
@@ -163,6 +186,7 @@ impl Status {
             Desired { generation, suspended: assignment.is_suspended, variables: Ok(variables), in_rollout };
         let is_first = self.current.is_none();
         events.extend(self.plan_update(&desired, now));
+        self.owes_repair &= self.next.is_some();
         self.is_unproven |= is_first && self.current.is_some();
         events
     }
@@ -173,7 +197,11 @@ impl Status {
             Step::Preparing if next.round == Round::Repeated => Step::Checking,
             step => step.min(Step::Applying),
         };
+        let is_on_trial =
+            self.is_repeat() && !self.is_overdue() && !self.next.as_ref().is_some_and(Update::is_late);
+        let is_repairing = self.owes_repair || is_on_trial;
         SiteSummary {
+            repairs: self.repairs.unwrap_or_default().saturating_sub(u64::from(is_repairing)),
             running: self.running(),
             version: self.current.as_ref().map(|current| current.bundle.version.clone()),
             is_ready: self.unready.is_none(),
