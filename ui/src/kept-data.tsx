@@ -71,6 +71,11 @@ export function KeptData({ node }: { node: Json }) {
           onClose={() => choose(undefined)}
         >
           Its files are deleted from node {name} for good.
+          {value.some(({ path, role }) => path === chosen && role === "Copy") && (
+            <p class="text-warning">
+              This is the only copy from before an update. Without it, a rollback leaves the previous version on the new version's data.
+            </p>
+          )}
         </Confirm>
       )}
     </Card>

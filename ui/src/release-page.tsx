@@ -8,6 +8,7 @@ import { ObjectTable } from "./list";
 import { Card, type Fact, Facts } from "./parts";
 import { useAllowed } from "./permissions";
 import { Readiness, useVerdicts } from "./readiness";
+import { KeptByRollbacks, RollBack } from "./release-rollback";
 import { Rollout } from "./rollout";
 import type { ListColumn } from "./table";
 import { UploadCard } from "./upload-card";
@@ -77,18 +78,6 @@ function Failures({ status: { rejected = [], failed = [] } }: { status: Json }) 
   );
 }
 
-function KeptData({ entries = [] }: { entries?: Json[] }) {
-  if (!entries.length) return null;
-  return (
-    <Card title="Kept data">
-      <p class="text-sm opacity-70">A rollback has put these claims back. What the failed version wrote to them is still on the node.</p>
-      {entries.map(({ claim, version, node, path }) => (
-        <Facts facts={[["Claim", <b>{claim}</b>], ["Version", version], ["Node", node], ["Directory", <code>{path}</code>]]} />
-      ))}
-    </Card>
-  );
-}
-
 /** The first tab of a Release or a SiteRelease. */
 export function ReleasePage({ target, object }: { target: ObjectRef; object: Json }) {
   const { status = {}, spec = {} } = object;
@@ -103,10 +92,11 @@ export function ReleasePage({ target, object }: { target: ObjectRef; object: Jso
         <div class="text-sm wrap-anywhere">{status.message}</div>
         <Facts facts={[...releaseFacts(object), ["Kept objects", kept]]} />
         <Rollout status={status} />
+        <RollBack target={target} object={object} />
       </Card>
       {!target.kind.namespaced && <UploadCard key={object.metadata.uid} release={object} />}
       <Failures status={status} />
-      <KeptData entries={status.keptData} />
+      <KeptByRollbacks target={target} object={object} />
       {spec.siteSelector && <SiteTable name={target.name} />}
       {mayListEvents && <Events {...target} />}
     </>
