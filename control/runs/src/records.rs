@@ -124,7 +124,13 @@ impl JobRecord {
     #[must_use]
     pub fn successor(&self, serial: u64) -> Self {
         let is_unknown = self.outcome == Outcome::Open && !self.is_found();
-        let resumes = is_unknown.then(|| self.resumes.unwrap_or(self.serial));
+        if is_unknown { self.retry(serial) } else { Self::new(self.job.clone(), self.inputs.clone(), serial) }
+    }
+
+    /// The same for a run whose pod may have succeeded unseen. Its node then does not start the new one.
+    #[must_use]
+    pub fn retry(&self, serial: u64) -> Self {
+        let resumes = Some(self.resumes.unwrap_or(self.serial));
         Self { resumes, ..Self::new(self.job.clone(), self.inputs.clone(), serial) }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::model::calls::guard::{Progress, Terms};
+use crate::model::calls::guard::{INTERRUPTED, Progress, Terms};
 use crate::model::health::{Clock, Limits, Sample, TimedTrial, Verdict};
 use crate::model::state::{ProbationLimits, ProbationTally, Stopwatch};
 
@@ -86,6 +86,10 @@ impl Judge {
                     Verdict::Passed => state.stage = Stage::Probation(ProbationTally::default()),
                     // The clock stands from here on, so that a node which waits for its leader's verdict writes nothing.
                     Verdict::Failed(why) if state.is_complete => return Some(Stage::WentBack(why)),
+                    // A hook may have migrated the data. Once that has its copy again, the update must begin anew.
+                    Verdict::Failed(_) if state.terms.copy.is_some() => {
+                        return Some(Stage::WentBack(INTERRUPTED.to_owned()));
+                    }
                     Verdict::Failed(_) => return Some(Stage::Interrupted),
                     _ => *clock = trial.clock(now),
                 }

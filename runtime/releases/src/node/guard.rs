@@ -215,14 +215,7 @@ impl Guard {
                     watched.next_question = now + watched.questions.next_delay();
                     self.stand_in.doubt_server();
                 }
-                match verdict {
-                    _ if !is_alone => None,
-                    // A hook may have migrated the data. Once that has its copy again, the update cannot go on.
-                    Some(Stage::Interrupted) if state.terms.copy.is_some() => {
-                        Some(Stage::WentBack(INTERRUPTED.to_owned()))
-                    }
-                    verdict => verdict,
-                }
+                verdict.filter(|_| is_alone)
             }
         };
         let goes_back = next.is_some();

@@ -9,9 +9,11 @@ use sampan_rollout::objects::escape;
 use sampan_volumes::data::{Outcome, PodName, Task};
 use serde_json::{Value, json};
 
-use super::action::{Effect, Obstacle, Query};
+use super::action::{Effect, Heard, Obstacle, Query};
 use super::change::Change;
+use super::guard;
 use super::turn::{Flow, MIN_PAUSE, Milestone, Situation, Turn, attempt, failed, pending};
+use crate::model::calls::guard::Progress;
 use crate::model::state::{ClaimDirectory, DataCopy, KeptData, Report, Stage, Step, Undo, Update};
 use crate::model::workloads::is;
 
@@ -96,9 +98,15 @@ pub(super) fn recall(turn: &mut Turn<'_>) -> Flow<()> {
     for node in paths_by_node(copy).into_keys() {
         match call(turn, node, &Task::Recall { copy: copy.name.clone() })? {
             Ok(Outcome::PutBack) => {
-                let why = format!("node {node} has already put back the data from before it");
+                let Some(revision) = switched.map(|next| &next.revision).or(status.current.as_ref()) else {
+                    break;
+                };
+                let why = match guard::ask(turn, revision, Progress::Switching)? {
+                    Heard::WentBack(why) => why,
+                    _ => format!("node {node} has already put back the data from before it"),
+                };
                 turn.changes.push(match switched {
-                    Some(next) => Change::Advance(Box::new(next.clone()), Report::Failed(why)),
+                    Some(next) => Change::Advance(Box::new(next.clone()), guard::verdict(why)),
                     None => Change::WentBack(why),
                 });
                 turn.pause = Duration::ZERO;

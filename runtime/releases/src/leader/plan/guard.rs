@@ -11,9 +11,9 @@ use super::action::{Heard, Query, Version};
 use super::look::{affects_readiness, exempt_name};
 use super::settings::has_new_settings;
 use super::turn::{Flow, Turn, pending};
-use crate::model::calls::guard::{Progress, Task, Terms};
+use crate::model::calls::guard::{INTERRUPTED, Progress, Task, Terms};
 use crate::model::calls::ports::{GuardedPort, name_of};
-use crate::model::state::{DataCopy, Revision, Step, Switch};
+use crate::model::state::{DataCopy, Report, Revision, Step, Switch};
 use crate::model::workloads::text;
 use crate::model::{hashes, serving};
 
@@ -98,7 +98,13 @@ pub(super) fn ask(turn: &mut Turn<'_>, revision: &Revision, progress: Progress) 
     call(turn, Task::Ask { id: id_of(revision), progress })
 }
 
-/// The same from time to time, while no verdict depends on the answer.
+/// What it means for an update that a node has gone back for this reason.
+pub(super) fn verdict(why: String) -> Report {
+    // A neighbour's reason comes after the neighbour's name.
+    if why.ends_with(INTERRUPTED) { Report::Interrupted(why) } else { Report::Failed(why) }
+}
+
+/// Does [`ask`] from time to time, while no verdict depends on the answer.
 pub(super) fn ask_if_due(turn: &mut Turn<'_>, revision: &Revision, progress: Progress) -> Flow<Heard> {
     let is_due = turn.memory.guards_asked.is_none_or(|asked| turn.at.instant - asked >= ASK_INTERVAL);
     if is_due { ask(turn, revision, progress) } else { Ok(Heard::Nothing) }

@@ -79,6 +79,7 @@ fn run_of(turn: &Turn<'_>, next: &Update, progress: &Hooks, target: &Target) -> 
         series: jobs::series(turn),
         name: format!("{place}/{target}/{}", guard::id_of(&next.revision)),
         serial,
+        resumes: progress.resumes,
         due: Some(progress.since),
         direction: Some(direction),
         copy,

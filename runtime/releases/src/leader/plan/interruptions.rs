@@ -1,7 +1,7 @@
 //! Tells a hook or a Job that has failed from one that a power cut, a shutdown or a drain has ended, and has it tried again.
 
 use sampan_manifests::Target;
-use sampan_runs::{JobRecord, Outcome};
+use sampan_runs::Outcome;
 use serde_json::Value;
 
 use super::change::Change;
@@ -51,18 +51,17 @@ pub(super) fn of_run(turn: &Turn<'_>, next: &Update, run: &Target) -> Flow<Optio
 
 /// The same for the Jobs of a trial, one of which has failed.
 pub(super) fn of_jobs(turn: &mut Turn<'_>, next: &Update, watched: &Watched) -> Flow<Option<Report>> {
-    let mut runs = turn.outcome().runs.unwrap_or_default();
+    let runs = turn.outcome().runs.unwrap_or_default();
+    let mut serial = runs.serial;
     let untouched = next.untouched();
     let mut found = None;
     for (job, inputs) in watched.jobs.iter().filter(|(job, _)| !untouched.contains(&exempt_name(job))) {
-        let name = jobs::name_of(job);
-        if runs.find(&name, inputs).is_none_or(|record| record.outcome != Outcome::Failed) {
-            continue;
-        }
+        let record = runs.find(&jobs::name_of(job), inputs);
+        let Some(record) = record.filter(|record| record.outcome == Outcome::Failed) else { continue };
         match of_run(turn, next, job)? {
             Some(Report::RunAgain(why)) => {
-                runs.serial += 1;
-                turn.changes.push(Change::Run(JobRecord::new(name, inputs.clone(), runs.serial)));
+                serial += 1;
+                turn.changes.push(Change::Run(record.retry(serial)));
                 found = Some(Report::RunAgain(why));
             }
             // This ends the update, whatever has happened to the others.

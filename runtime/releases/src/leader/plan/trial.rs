@@ -13,7 +13,7 @@ use super::change::Change;
 use super::look::{Look, Presence, ReadyPods, Watched, affects_readiness, exempt_name};
 use super::turn::{Flow, Milestone, TRIAL_PAUSE, Turn};
 use super::{guard, interruptions, jobs};
-use crate::model::calls::guard::{INTERRUPTED, Progress};
+use crate::model::calls::guard::Progress;
 use crate::model::calls::install::Task;
 use crate::model::health::{Culprit, Limits, Sample, TimedTrial, Verdict};
 use crate::model::serving::Depth;
@@ -218,8 +218,7 @@ pub(super) fn verify(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
         guard::ask_if_due(turn, &next.revision, progress)?
     };
     Ok(match heard {
-        Heard::WentBack(why) if why.ends_with(INTERRUPTED) => Report::Interrupted(why),
-        Heard::WentBack(why) => Report::Failed(why),
+        Heard::WentBack(why) => guard::verdict(why),
         Heard::Silence(why) if is_verdict => {
             observe(turn, next, Sample { delay: Some(why), restarts, ..Sample::default() }, min_ready)
         }

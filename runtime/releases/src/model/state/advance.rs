@@ -202,7 +202,6 @@ impl Status {
         self.failed.insert(0, failure);
         self.failed.truncate(MAX_FAILURES);
         self.last_update_failed = true;
-        self.interruptions = None;
         self.take_available(revision);
     }
 

@@ -66,7 +66,7 @@ pub(crate) struct Status {
     pub(crate) failed: Vec<Failure>,
     /// Updates that were refused before they touched anything.
     pub(crate) rejected: Vec<Failure>,
-    /// Present from an interruption of an update until it succeeds or fails.
+    /// Present from an interruption of an update until one succeeds, or a bundle is offered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) interruptions: Option<Interruptions>,
     /// Whether the latest update has failed.

@@ -134,6 +134,7 @@ impl Status {
         if let Some(rollout) = self.rollout.as_mut().filter(|_| is_running) {
             rollout.repairs += 1;
         }
+        self.interruptions = None;
         self.rejected.clear();
         self.available = Some(bundle);
         Ok(())

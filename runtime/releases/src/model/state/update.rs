@@ -147,6 +147,9 @@ pub(crate) struct Hooks {
     /// Why the next one has failed.
     #[serde(default)]
     pub(crate) failure: Option<String>,
+    /// After an interruption, the number of the first try; see [`sampan_runs::Run::resumes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resumes: Option<u64>,
 }
 
 /// What is known at the moment of the switch. Most fields are those of [`Update`].
@@ -289,7 +292,7 @@ impl Step {
 impl Hooks {
     /// The hooks of an event, before the first of them has run.
     pub(crate) fn new(event: HookEvent, since: Timestamp) -> Self {
-        Self { event, since, done: 0, failure: None }
+        Self { event, since, done: 0, failure: None, resumes: None }
     }
 
     /// The ID that the objects of these hooks carry.

@@ -57,7 +57,9 @@ impl Status {
         match &mut stage {
             Stage::PreHooks(hooks) | Stage::PostHooks(hooks) => {
                 // The node refuses the run that it knows, and the hook's object must be replaced.
-                self.runs.get_or_insert_default().serial += 1;
+                let runs = self.runs.get_or_insert_default();
+                hooks.resumes.get_or_insert(runs.serial);
+                runs.serial += 1;
                 hooks.since = now;
             }
             _ => stage = Stage::Applying,
