@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 use crate::model::package::Rendering;
 use crate::model::state::{Bundle, Naming, Origin, Revision};
 
+/// The behaviour of a container whose image is missing.
+pub(super) const NEVER_STARTS: &str = "never starts";
+
 /// What is wrong with a version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Defect {
@@ -18,6 +21,12 @@ pub(super) enum Defect {
     Web,
     /// Its web server breaks during the probation.
     LateWeb,
+    /// Its web server is ready, and fails every request.
+    Calls,
+    /// Its web server never starts.
+    NoWeb,
+    /// None of its containers ever starts.
+    NoImage,
     Migration,
     /// Its migration takes longer than `readyTimeout`.
     SlowMigration,
@@ -38,9 +47,9 @@ pub(super) struct Edition {
 }
 
 fn template(work: &str, behaviour: &str) -> Value {
-    let container = json!({"name": "main", "image": "main", "args": [work, behaviour]});
+    let container = json!({"name": "main", "image": "main", "args": [work, behaviour], "volumeMounts": [{"name": "data"}]});
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
-    json!({"spec": {"containers": [container], "volumes": [volume]}})
+    json!({"spec": {"containers": [container], "volumes": [volume], "restartPolicy": "Never"}})
 }
 
 fn object(api_version: &str, kind: &str, name: &str, spec: Value) -> Value {
@@ -91,6 +100,8 @@ impl Edition {
         let behaviour = match self.defect {
             Defect::Web => "fails",
             Defect::LateWeb => "fails late",
+            Defect::Calls => "fails its calls",
+            Defect::NoWeb | Defect::NoImage => NEVER_STARTS,
             _ => "works",
         };
         let template = template(&format!("serve {}", self.number), behaviour);
@@ -98,7 +109,12 @@ impl Edition {
     }
 
     fn hook(&self, name: &str, event: &str, fails: bool) -> Value {
-        let mut hook = job(name, &format!("{name} {}", self.number), if fails { "fails" } else { "works" });
+        let behaviour = match self.defect {
+            Defect::NoImage => NEVER_STARTS,
+            _ if fails => "fails",
+            _ => "works",
+        };
+        let mut hook = job(name, &format!("{name} {}", self.number), behaviour);
         hook["metadata"]["annotations"] =
             json!({"helm.sh/hook": event, "helm.sh/hook-delete-policy": "hook-succeeded,hook-failed"});
         hook
@@ -108,6 +124,7 @@ impl Edition {
         let behaviour = match self.defect {
             Defect::Migration => "fails",
             Defect::SlowMigration => "is slow",
+            Defect::NoImage => NEVER_STARTS,
             _ => "works",
         };
         let mut migration = job("migrate", &self.migration(), behaviour);

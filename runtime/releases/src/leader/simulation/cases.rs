@@ -7,26 +7,26 @@ use super::node::Data;
 use super::{Incident, Setup, Simulation};
 use crate::model::state::{Stage, Status, Step};
 
-const SERVER: Setup = Setup { is_site: false, copies_claims: false };
-const SITE: Setup = Setup { is_site: true, copies_claims: false };
+const SERVER: Setup = Setup { is_site: false, copies_claims: Some(false) };
+const SITE: Setup = Setup { is_site: true, copies_claims: Some(false) };
 
 /// A Release that runs this version.
-fn running(setup: Setup, edition: &Edition) -> Simulation {
+pub(super) fn running(setup: Setup, edition: &Edition) -> Simulation {
     let mut simulation = Simulation::new(setup);
     assert_eq!(simulation.install(edition).phase.as_ref(), "Ready");
     simulation
 }
 
-fn hooked(number: u64) -> Edition {
+pub(super) fn hooked(number: u64) -> Edition {
     Edition { has_hooks: true, ..Edition::new(number) }
 }
 
-fn outcome(status: &Status) -> (&str, &str) {
+pub(super) fn outcome(status: &Status) -> (&str, &str) {
     (status.phase.as_ref(), status.current.as_ref().map_or("", |current| &current.bundle.version))
 }
 
 impl Simulation {
-    fn starts(&self, work: &str) -> usize {
+    pub(super) fn starts(&self, work: &str) -> usize {
         self.node.data.starts(work)
     }
 
@@ -50,7 +50,7 @@ impl Simulation {
         self.befall(Incident::NewLeader);
     }
 
-    fn befall(&mut self, incident: Incident) {
+    pub(super) fn befall(&mut self, incident: Incident) {
         drop(self.suffer(incident));
     }
 }
@@ -81,7 +81,7 @@ fn a_rollback_runs_no_job_and_neither_does_applying_its_version_again() {
 
 #[test]
 fn a_migration_runs_again_after_a_rollback_has_put_back_the_data() {
-    let mut simulation = running(Setup { copies_claims: true, ..SERVER }, &Edition::new(1));
+    let mut simulation = running(Setup { copies_claims: Some(true), ..SERVER }, &Edition::new(1));
     simulation.install(&Edition::new(2).with(Defect::LateWeb));
     assert_eq!(simulation.node.data.schema, 1);
     assert_eq!(outcome(&simulation.install(&Edition { number: 3, ..Edition::new(2) })), ("Ready", "3.0.0"));
@@ -249,7 +249,7 @@ fn a_backup_from_before_a_rollback_does_not_bring_back_the_version_whose_data_is
         |status: &Status| status.next.as_ref().is_some_and(|next| next.stage == Stage::Applying);
     let moments: [&dyn Fn(&Status) -> bool; 2] = [&is_applying, &|status| status.probation.is_some()];
     for is_moment in moments {
-        let mut simulation = running(Setup { copies_claims: true, ..SERVER }, &Edition::new(1));
+        let mut simulation = running(Setup { copies_claims: Some(true), ..SERVER }, &Edition::new(1));
         simulation.offer(&Edition::new(2).with(Defect::LateWeb));
         assert!(simulation.run_until(100, &|_, status| is_moment(status)));
         simulation.befall(Incident::Backup);
@@ -298,7 +298,7 @@ fn a_status_without_a_record_of_runs_gets_one_and_repeats_no_job() {
 #[test]
 fn a_rollback_that_follows_an_upgrade_of_sampan_restores_jobs_and_takes_back_work() {
     let suspended = Edition { is_suspended: true, ..Edition::new(1) };
-    let mut simulation = running(Setup { copies_claims: true, ..SERVER }, &suspended);
+    let mut simulation = running(Setup { copies_claims: Some(true), ..SERVER }, &suspended);
     simulation.forget_runs();
     assert_eq!(simulation.install(&Edition::new(2).with(Defect::Web)).unready, None);
 
@@ -340,7 +340,7 @@ fn a_site_whose_server_was_lost_during_an_update_runs_the_hooks_that_it_has_not_
 
 #[test]
 fn a_site_that_is_ahead_runs_a_job_again_whose_work_was_taken_back_after_the_backup() {
-    let mut simulation = running(Setup { copies_claims: true, ..SITE }, &Edition::new(1));
+    let mut simulation = running(Setup { copies_claims: Some(true), ..SITE }, &Edition::new(1));
     simulation.offer(&Edition::new(2).with(Defect::LateWeb));
     assert!(simulation.run_until(100, &|_, status| status.probation.is_some()));
     simulation.befall(Incident::Backup);

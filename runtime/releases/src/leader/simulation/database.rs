@@ -11,10 +11,18 @@ use crate::model::workloads::{is, is_job, text};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
+    /// The node with its claim is cordoned.
+    Unscheduled,
     Pending,
     Running,
     Succeeded,
     Failed,
+    /// A restart of the node has ended it.
+    Interrupted,
+    /// A drain has deleted it.
+    Evicted,
+    /// The record of runs has not let it start, for this reason.
+    Refused(&'static str),
 }
 
 /// The pod of a Job. The simulated Jobs have no retries.
@@ -33,6 +41,10 @@ pub(super) struct Database {
     pub(super) objects: BTreeMap<String, Value>,
     /// By the UIDs of their Jobs.
     pub(super) pods: BTreeMap<String, Pod>,
+    /// The pod of each Deployment, by the Deployment's name.
+    pub(super) replicas: BTreeMap<String, Value>,
+    /// Whether the node with the claim is drained.
+    pub(super) is_cordoned: bool,
     pub(super) stamps: Vec<Stamp>,
     /// The version by which the site is ahead.
     pub(super) ahead: Option<String>,
@@ -122,12 +134,17 @@ impl Database {
             let pod = self.pods.entry(uid.to_owned()).or_insert_with(|| {
                 let run = Run::of(job).unwrap_or_else(|| Run { name: uid.to_owned(), ..Run::default() });
                 let attempt = Attempt { retries: Some(0), ..Attempt::new(run) };
-                Pod { uid: new_uid(uids), spec: job["spec"].clone(), attempt, phase: Phase::Pending }
+                Pod { uid: new_uid(uids), spec: job["spec"].clone(), attempt, phase: Phase::Unscheduled }
             });
+            pod.phase = match (pod.phase, self.is_cordoned) {
+                (Phase::Unscheduled, false) => Phase::Pending,
+                (Phase::Pending | Phase::Running, true) => Phase::Evicted,
+                (phase, _) => phase,
+            };
             job["status"] = match pod.phase {
-                Phase::Pending | Phase::Running => json!({"active": 1}),
+                Phase::Unscheduled | Phase::Pending | Phase::Running => json!({"active": 1}),
                 Phase::Succeeded => condition("Complete"),
-                Phase::Failed => condition("Failed"),
+                _ => json!({"failed": 1, "conditions": [{"type": "Failed", "status": "True"}]}),
             };
         }
         for name in expired {

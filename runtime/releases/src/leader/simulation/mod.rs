@@ -6,12 +6,16 @@
 //! | No work is done twice on the same data. | by the node, at each start |
 //! | `Ready` is true. | at each write of the status |
 //! | The running version has its own data. | at rest |
+//! | No reading leaves a claim that no other version has had. | by the node, at each rollback |
+//! | A good version is installed, whatever the weather. | at the end of each such story |
 //! | The Release comes to rest. | by [`Simulation::settle`] |
 
 mod application;
 mod cases;
+mod data_cases;
 mod database;
 mod node;
+mod pods;
 mod seeded;
 mod shell;
 
@@ -42,7 +46,7 @@ const SETTLING_TIME: u64 = 1500;
 struct Setup {
     /// Whether the node is at a site, and not the server's own.
     is_site: bool,
-    copies_claims: bool,
+    copies_claims: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +57,10 @@ enum Incident {
     PowerCut,
     /// The node has no link for so many seconds.
     Outage(u64),
+    /// The node with the claim is drained for so many seconds.
+    Drain(u64),
+    /// A user rolls back what can be rolled back.
+    RollBack,
     /// The response to the last action is lost.
     LostResponse,
     Backup,
@@ -69,6 +77,8 @@ struct Simulation {
     /// The versions that the vendor has published, by their digests.
     editions: BTreeMap<String, Edition>,
     newest: Option<Edition>,
+    /// How often a site's Release has got its running bundle again.
+    repairs: u64,
     database: Database,
     backups: Vec<Database>,
     node: Node,
@@ -79,6 +89,8 @@ struct Simulation {
     /// The second at which the link returns, and the last at which the server has heard the node.
     outage_end: u64,
     last_heard: u64,
+    /// The second at which a drained node is uncordoned.
+    drain_end: u64,
     /// Whether a restore has made the database forget a switch. Only the newest version's success makes the data its own again.
     has_foreign_data: bool,
     /// Whether a restored status has not been compared with the node yet.
@@ -103,6 +115,7 @@ impl Simulation {
             spec: serde_json::from_value(spec).unwrap(),
             editions: BTreeMap::new(),
             newest: None,
+            repairs: 0,
             database: Database::default(),
             backups: Vec::new(),
             node: Node::default(),
@@ -112,6 +125,7 @@ impl Simulation {
             elapsed: Duration::ZERO,
             outage_end: 0,
             last_heard: 0,
+            drain_end: 0,
             has_foreign_data: false,
             is_restored: false,
             journal: vec![format!("{setup:?}")],
@@ -217,6 +231,7 @@ impl Simulation {
         if self.is_connected() {
             self.last_heard = self.second();
         }
+        self.database.is_cordoned = self.second() < self.drain_end;
         self.database.control_jobs(&mut self.node.next_uid);
         let time = node::Time { second: self.second(), now: self.now(), instant: self.start + self.elapsed };
         for line in self.node.tick(&mut self.database, time) {
@@ -232,8 +247,22 @@ impl Simulation {
     /// Returns an error if the incident ends the leader.
     fn suffer(&mut self, incident: Incident) -> Result<(), Cancelled> {
         self.note(format!("{incident:?}"));
+        self.node.is_in_doubt |=
+            matches!(incident, Incident::Outage(_) | Incident::Restore(_) | Incident::Drain(_));
         match incident {
             Incident::LostResponse => return Ok(()),
+            Incident::Drain(seconds) => {
+                self.drain_end = self.second() + seconds;
+                return Ok(());
+            }
+            Incident::RollBack => {
+                self.write(&|status, _| {
+                    status.rollback_request =
+                        status.revocable().map(|(revision, _)| revision.bundle.digest.clone());
+                    Vec::new()
+                });
+                return Ok(());
+            }
             Incident::Backup => {
                 self.backups.push(self.database.clone());
                 return Ok(());
@@ -291,6 +320,7 @@ impl Simulation {
         Assignment {
             is_selected: true,
             wanted,
+            repairs: self.repairs,
             reported: self.database.ahead.clone(),
             ..Assignment::default()
         }
@@ -403,6 +433,7 @@ impl Simulation {
             is_idle
                 && !has_leftovers
                 && !is_guarded
+                && !simulation.database.is_cordoned
                 && simulation.node.is_at_rest()
                 && !simulation.is_restored
         };
@@ -433,7 +464,7 @@ impl Simulation {
             status.remarks.iter().flat_map(|it| &it.lines).any(|line| line.contains("keeps the data"));
         let is_newest = Some(edition) == self.newest.as_ref() && status.phase.as_ref() == "Ready";
         self.has_foreign_data = is_told || (self.has_foreign_data && !is_newest);
-        if self.setup.copies_claims
+        if self.setup.copies_claims != Some(false)
             && !self.has_foreign_data
             && !status.has_failed(current)
             && !edition.is_suspended

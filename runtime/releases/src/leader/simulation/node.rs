@@ -1,4 +1,5 @@
-//! The simulated node: its pods, the data of its one claim, and its guard. It fails a test when work is done twice.
+//! The simulated node: its pods, the data of its one claim, and its guard. It fails a test when work is done twice, and
+//! when a rollback takes readings from a claim that no other version has had. A second node only runs what needs no claim.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +9,9 @@ use sampan_volumes::data::{self, Outcome};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::application::program;
+use super::application::{NEVER_STARTS, program};
 use super::database::{Database, Phase, Pod};
+use super::pods::{self, HOME, SPARE, Serving};
 use crate::leader::plan::Heard;
 use crate::model::calls::guard::Task;
 use crate::model::calls::stamps::Stamp;
@@ -37,7 +39,14 @@ pub(super) struct Data {
     /// A migration changes it at its start.
     pub(super) schema: u64,
     traces: Vec<Trace>,
+    /// How often another web server has opened it.
+    handovers: u64,
+    /// The work of the last one.
+    server: String,
 }
+
+/// The data with the number of readings that web servers have acknowledged.
+type Claim = (Data, u64);
 
 /// What one start has left in the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +64,10 @@ impl Data {
     /// Whether this work has succeeded on it.
     pub(super) fn has(&self, work: &str) -> bool {
         self.traces.iter().any(|trace| trace.work == work && trace.has_succeeded == Some(true))
+    }
+
+    pub(super) fn is_running(&self, work: &str) -> bool {
+        self.traces.iter().any(|trace| trace.work == work && trace.has_succeeded.is_none())
     }
 
     /// How often this work has begun on it.
@@ -99,6 +112,9 @@ struct Guard {
 pub(super) struct Node {
     pub(super) is_connected: bool,
     pub(super) data: Data,
+    pub(super) readings: u64,
+    /// Whether the leader may have missed what has started since the last copy, and must put it back to be safe.
+    pub(super) is_in_doubt: bool,
     pub(super) stamp: Option<Stamp>,
     /// It lasts beyond a restore, as the randomness of real UIDs does.
     pub(super) next_uid: u64,
@@ -112,9 +128,11 @@ pub(super) struct Node {
     working: BTreeMap<String, (u64, bool)>,
     /// The pods that have ended, and that the server still has.
     ended: BTreeMap<String, Phase>,
-    copies: BTreeMap<String, Data>,
+    /// Whether an earlier web server still runs, as during a rolling update.
+    has_old_server: bool,
+    copies: BTreeMap<String, Claim>,
     /// The copies that are put back. What they have replaced stays on the disk.
-    replaced: Vec<String>,
+    pub(super) replaced: Vec<String>,
     /// For so many more seconds the claim takes no new pods.
     closed_for: u64,
     guard: Option<Guard>,
@@ -150,26 +168,47 @@ impl Node {
 
     fn stop_work(&mut self) {
         for pod in Vec::from_iter(self.working.keys().cloned()) {
-            self.end(&pod, false);
+            self.end(&pod, Phase::Interrupted);
         }
     }
 
-    fn end(&mut self, pod: &str, has_succeeded: bool) {
+    fn end(&mut self, pod: &str, phase: Phase) {
+        let has_succeeded = phase == Phase::Succeeded;
         self.working.remove(pod);
         self.runs.end(pod, if has_succeeded { End::Succeeded } else { End::Failed });
-        self.ended.insert(pod.to_owned(), if has_succeeded { Phase::Succeeded } else { Phase::Failed });
+        self.ended.insert(pod.to_owned(), phase);
         for trace in self.data.traces.iter_mut().filter(|trace| trace.pod == pod) {
             trace.has_succeeded = Some(has_succeeded);
         }
     }
 
-    fn is_ready(&self, name: &str, second: u64) -> bool {
-        self.workloads.get(name).is_some_and(|(spec, since)| match program(spec).1 {
-            "fails" => false,
-            "fails late" => second < since + LATE_FAILURE_TIME,
-            "needs the link" => self.is_connected && second >= self.peer_outage_end,
-            _ => true,
-        })
+    fn serving(&self, name: &str, second: u64) -> Serving {
+        let Some((spec, since)) = self.workloads.get(name) else { return Serving::NotStarted };
+        match program(spec).1 {
+            NEVER_STARTS => Serving::NotStarted,
+            "fails" => Serving::Unready,
+            "fails late" if second >= since + LATE_FAILURE_TIME => Serving::Unready,
+            "fails its calls" => Serving::FailingCalls,
+            "needs the link" if !self.is_connected || second < self.peer_outage_end => Serving::Unready,
+            _ => Serving::Ready,
+        }
+    }
+
+    /// Lets the web server that has the claim take a reading.
+    fn serve(&mut self) {
+        let Some((work, behaviour)) = self.workloads.get("web").map(|(spec, _)| program(spec)) else {
+            self.has_old_server = false;
+            return;
+        };
+        if self.closed_for > 0 {
+            return;
+        }
+        if behaviour != NEVER_STARTS {
+            self.has_old_server = true;
+            self.data.handovers += u64::from(self.data.server != work);
+            self.data.server = work.to_owned();
+        }
+        self.readings += u64::from(self.has_old_server);
     }
 
     /// One second. Returns what has happened, for the journal.
@@ -178,7 +217,7 @@ impl Node {
         self.closed_for = self.closed_for.saturating_sub(1);
         for (pod, (end, has_succeeded)) in self.working.clone() {
             if end <= time.second {
-                self.end(&pod, has_succeeded);
+                self.end(&pod, if has_succeeded { Phase::Succeeded } else { Phase::Failed });
             }
         }
         journal.extend(self.watch(time));
@@ -188,14 +227,22 @@ impl Node {
         if !self.has_gone_back() {
             self.follow(database, time);
         }
+        self.serve();
         for pod in
             database.pods.values_mut().filter(|pod| matches!(pod.phase, Phase::Pending | Phase::Running))
         {
             journal.extend(self.tend(pod, time));
         }
         for (name, live) in database.objects.iter_mut().filter(|(_, live)| live["kind"] == "Deployment") {
-            let ready =
-                u8::from(self.workload(name) == Some(&live["spec"]) && self.is_ready(name, time.second));
+            let is_current = self.workload(name) == Some(&live["spec"]);
+            let serving = if is_current { self.serving(name, time.second) } else { Serving::NotStarted };
+            let node = match (database.is_cordoned, name.as_str()) {
+                (false, _) => Some(HOME),
+                (true, "web") => None,
+                (true, _) => Some(SPARE),
+            };
+            database.replicas.insert(name.clone(), pods::of_deployment(live, node, serving));
+            let ready = u8::from(matches!(serving, Serving::Ready | Serving::FailingCalls));
             live["status"] = json!({
                 "observedGeneration": live["metadata"]["generation"],
                 "replicas": 1,
@@ -215,9 +262,13 @@ impl Node {
             let name = text(live, "/metadata/name").to_owned();
             self.workloads.entry(name).or_insert_with(|| (live["spec"].clone(), time.second));
         }
-        let exists = |uid: &String| database.pods.values().any(|pod| pod.uid == *uid);
+        if database.is_cordoned {
+            self.workloads.remove("web");
+        }
+        let exists =
+            |uid: &String| database.pods.values().any(|pod| pod.uid == *uid && pod.phase != Phase::Evicted);
         for uid in Vec::from_iter(self.working.keys().filter(|uid| !exists(uid)).cloned()) {
-            self.end(&uid, false);
+            self.end(&uid, Phase::Evicted);
         }
         self.ended.retain(|uid, _| exists(uid));
     }
@@ -240,14 +291,14 @@ impl Node {
             ) {
                 Phase::Succeeded
             } else {
-                Phase::Failed
+                Phase::Interrupted
             };
             return None;
         }
-        if self.closed_for > 0 || self.has_gone_back() {
+        let (work, behaviour) = program(&pod.spec);
+        if self.closed_for > 0 || self.has_gone_back() || behaviour == NEVER_STARTS {
             return None;
         }
-        let (work, behaviour) = program(&pod.spec);
         let admission = self.runs.admit(&pod.attempt, &pod.uid, &self.history, time.now);
         let line = format!("{work} in update {}: {admission:?}", pod.attempt.run.serial);
         match admission {
@@ -258,7 +309,7 @@ impl Node {
             }
             Admission::Wait => {}
             Admission::Refuse(Refusal::Succeeded(_)) => pod.phase = Phase::Succeeded,
-            Admission::Refuse(_) => pod.phase = Phase::Failed,
+            Admission::Refuse(refusal) => pod.phase = Phase::Refused(refusal.reason()),
         }
         Some(line)
     }
@@ -271,10 +322,16 @@ impl Node {
             guard.judge = Judge::default();
         }
         let terms = &guard.state.terms;
-        let judged = terms.judged.iter().filter(|object| object.kind == "Deployment");
-        let fault = judged.map(|object| &object.name).find(|name| !self.is_ready(name, time.second)).cloned();
+        // A node knows only the workloads that have pods on it.
+        let judged =
+            terms.judged.iter().filter(|it| it.kind == "Deployment" && self.workload(&it.name).is_some());
+        let awaited = self.workload("web").is_none().then(|| "web has not arrived".to_owned());
+        let fault = judged
+            .map(|object| &object.name)
+            .find(|name| self.serving(name, time.second) != Serving::Ready)
+            .cloned();
         let has_switched = self.workload("web") != guard.checkpoint.get("web").map(|(spec, _)| spec);
-        let look = Look { has_switched, awaited: None, sample: Sample { fault, ..Sample::default() } };
+        let look = Look { has_switched, awaited, sample: Sample { fault, ..Sample::default() } };
         let verdict =
             guard.judge.observe(&mut guard.state, look, time.instant).filter(|_| !self.is_connected);
         if let Some(stage) = &verdict {
@@ -321,7 +378,12 @@ impl Node {
     }
 
     fn replace(&mut self, copy: &str) {
-        let Some(data) = self.copies.remove(copy) else { return };
+        let Some((data, readings)) = self.copies.remove(copy) else { return };
+        let lost = std::mem::replace(&mut self.readings, readings).saturating_sub(readings);
+        assert!(
+            lost == 0 || data != self.data || self.is_in_doubt,
+            "{lost} readings leave a claim that no other version has had"
+        );
         self.history.put_back(copy);
         self.runs.forget_copy(copy);
         self.data = data;
@@ -332,7 +394,8 @@ impl Node {
     pub(super) fn call_claims(&mut self, task: &data::Task) -> Outcome {
         match task {
             data::Task::Copy { copy, .. } => {
-                self.copies.entry(copy.clone()).or_insert_with(|| self.data.clone());
+                self.is_in_doubt &= !self.copies.is_empty();
+                self.copies.entry(copy.clone()).or_insert_with(|| (self.data.clone(), self.readings));
             }
             data::Task::Close { copy, .. } | data::Task::Replace { copy, .. } => {
                 if self.copies.contains_key(copy) {

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use sampan_api::meta;
 use sampan_manifests::Target;
+use sampan_volumes::directory::{Directory, Role};
 use sampan_volumes::names::{LOCAL_PATH, PROVISIONED_BY, VOLUME_NODE};
 use serde_json::{Value, json};
 
 use super::Simulation;
+use super::pods::{self, HOME, SPARE};
 use crate::leader::plan::{
     Effect, Found, HOOKS_ID, Heard, Look, Obstacle, Query, Seen, Supply, Version, Workload,
 };
@@ -32,14 +34,22 @@ fn target(object: &Value) -> Target {
 
 /// The volume of the claim.
 fn volume() -> Value {
-    let annotations = json!({PROVISIONED_BY: LOCAL_PATH, VOLUME_NODE: "till"});
+    let annotations = json!({PROVISIONED_BY: LOCAL_PATH, VOLUME_NODE: HOME});
     json!({"metadata": {"name": "volume", "annotations": annotations}, "spec": {"local": {"path": "/data"}}})
 }
 
 impl Simulation {
-    fn node_object(&self) -> Value {
-        let status = if self.is_node_ready() { "True" } else { "Unknown" };
-        json!({"metadata": {"name": "till"}, "status": {"conditions": [{"type": "Ready", "status": status}]}})
+    /// The node with the claim, and the spare one.
+    fn node_objects(&self) -> Vec<Value> {
+        let conditions =
+            json!([{"type": "Ready", "status": if self.is_node_ready() { "True" } else { "Unknown" }}]);
+        let node = |name: &str, is_cordoned: bool| {
+            let taint = json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"});
+            let spec =
+                if is_cordoned { json!({"unschedulable": true, "taints": [taint]}) } else { json!({}) };
+            json!({"metadata": {"name": name}, "spec": spec, "status": {"conditions": conditions}})
+        };
+        vec![node(HOME, self.database.is_cordoned), node(SPARE, false)]
     }
 
     fn look(&self, target: &Target) -> Look {
@@ -49,12 +59,18 @@ impl Simulation {
         if live["kind"] == "PersistentVolumeClaim" {
             live["status"] = json!({"phase": "Bound"});
         }
-        let culprit = if sampan_readiness::readiness(&live, &[]).is_ready() {
+        let pod = match self.database.pods.get(text(&live, "/metadata/uid")) {
+            Some(pod) => pods::of_job(&live, pod.phase),
+            None => self.database.replicas.get(&target.name).cloned(),
+        };
+        let pods = Vec::from_iter(pod);
+        let culprit = if sampan_readiness::readiness(&live, &pods).is_ready() {
             Culprit::Nobody
         } else {
-            health::blame(&live, &Bindings::default(), &[], &[self.node_object()], None, &BTreeSet::new())
+            let homes = BTreeSet::from([HOME.to_owned()]);
+            health::blame(&live, &Bindings::default(), &pods, &self.node_objects(), None, &homes)
         };
-        Look::of(target, Workload { live, pods: Vec::new() }, culprit)
+        Look::of(target, Workload { live, pods }, culprit)
     }
 
     fn supply(&self) -> Supply {
@@ -77,10 +93,10 @@ impl Simulation {
                 let targets = version.objects.iter().map(|object| Some(target(object))).collect();
                 seen.targets.insert(version, targets);
             }
-            Query::Nodes => seen.nodes = Some(vec![self.node_object()]),
+            Query::Nodes => seen.nodes = Some(self.node_objects()),
             Query::Get(path) => {
                 let object = match path.split('/').nth(3) {
-                    Some("nodes") => self.node_object(),
+                    Some("nodes") => self.node_objects().remove(0),
                     Some("namespaces") => {
                         json!({"metadata": {"annotations": {"unfinished.sampan.dev/shop": self.database.unfinished}}})
                     }
@@ -151,13 +167,21 @@ impl Simulation {
                     (!is_connected && self.is_node_ready()).then(|| Obstacle::Silent(SILENT.into()));
                 seen.unstamped.insert((version, stage), Vec::from_iter(obstacle));
             }
+            Query::Confirm(pods) => seen.unconfirmed.insert(pods, (!is_connected).then(|| HOME.to_owned())),
+            Query::Directories(node) => {
+                let kept = |path: &String| Directory {
+                    path: path.clone(),
+                    role: Role::Replaced,
+                    ..Directory::default()
+                };
+                seen.directories.insert(node, self.node.replaced.iter().map(kept).collect());
+            }
 
             // The application has none of what the others are about.
             Query::Images(bundle) => seen.packages.insert(bundle, Package::default()),
             Query::Inspect(targets, depth) => seen.findings.insert((targets, depth), Findings::default()),
             Query::Holders(_) => seen.holders = Some(BTreeSet::new()),
             Query::Snapshot(..) => seen.found = Some(Found::default()),
-            Query::Directories(node) => drop(seen.directories.insert(node, Vec::new())),
             Query::ChangedSecrets(..) => seen.changed_secrets = Some(Vec::new()),
             Query::ChangesSource(_) => seen.changes_source = Some(false),
             Query::Kept => seen.kept = Some(Vec::new()),
