@@ -2,6 +2,7 @@
 //! bundle, the verdicts, and the calls to nodes. Nothing here uses the API.
 
 pub(crate) mod calls;
+pub(crate) mod endings;
 pub(crate) mod hashes;
 pub(crate) mod health;
 pub(crate) mod judge;

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use sampan_manifests::Target;
 use serde_json::Value;
 
-use super::interruptions::was_interrupted;
 use super::starts::Start;
+use crate::model::endings::was_interrupted;
 use crate::model::health::{self, Culprit, Exit, Restarts};
 use crate::model::workloads::{is, text};
 
@@ -93,7 +93,7 @@ impl Look {
         };
         let mut look = Self {
             start,
-            was_interrupted: target.runs_once() && was_interrupted(&workload),
+            was_interrupted: target.runs_once() && was_interrupted(&workload.live, &workload.pods),
             unready: verdict.cause().map(|cause| (format!("{target}: {cause}"), culprit)),
             ..Self::default()
         };
