@@ -183,6 +183,30 @@ pub async fn keep_present(
     Ok(warnings)
 }
 
+/// The objects that are `wanted`, without the marked values and their copies, and null for the others. They are the same for
+/// each rendering of a chart, and at each device. `None` if nothing is marked.
+pub fn without_generated(objects: &[Value], wanted: &dyn Fn(&Value) -> bool) -> Option<Vec<Value>> {
+    let mut blanks = Vec::new();
+    for marked in objects.iter().filter(|object| ObjectMeta::of(object).annotation(MARK).is_some()) {
+        let mut object = marked.clone();
+        encode_strings(&mut object);
+        for value in take_mark(&mut object).unwrap_or_default() {
+            let generated = object.pointer(&value.pointer);
+            let text = generated.and_then(|it| decode(it).or_else(|| it.as_str().map(str::to_owned)));
+            blanks.extend(text.filter(|text| text.len() >= MIN_COPY_BYTES).map(|text| (text, String::new())));
+        }
+    }
+    if blanks.is_empty() {
+        return None;
+    }
+    let blank = |object: &Value| {
+        let mut copy = if wanted(object) { object.clone() } else { Value::Null };
+        replace_copies(&mut copy, &blanks);
+        copy
+    };
+    Some(objects.iter().map(blank).collect())
+}
+
 fn take_mark(object: &mut Value) -> Option<Vec<RandomValue>> {
     let values = serde_json::from_str(ObjectMeta::of(object).annotation(MARK)?).ok();
     object.pointer_mut("/metadata/annotations")?.as_object_mut()?.remove(MARK);
@@ -238,6 +262,24 @@ mod tests {
         let pointers: Vec<_> = found.map(|value| value.pointer).collect();
         let checksum = "/metadata/annotations/checksum~1secret";
         assert_eq!(pointers, ["/data/password", checksum, "/webhooks/0/clientConfig/caBundle"]);
+    }
+
+    #[test]
+    fn two_bundles_of_a_chart_are_the_same_without_their_generated_values() {
+        let render = |password: &str| {
+            let objects = [
+                json!({"apiVersion": "v1", "kind": "Secret", "stringData": {"password": password}}),
+                json!({"kind": "Job", "args": [format!("db://alice:{password}@db")]}),
+            ];
+            objects.map(|object| Manifest { location: Location::default(), object })
+        };
+        let bundle = |password: &str| {
+            let mut first = render(password);
+            mark(&mut first, &render("secondrendering"));
+            without_generated(&first.map(|manifest| manifest.object), &|_| true).unwrap()
+        };
+        assert_eq!(bundle("onepassword"), bundle("anotherpassword"));
+        assert_eq!(bundle("onepassword")[1]["args"][0], "db://alice:@db");
     }
 
     #[test]

@@ -50,6 +50,8 @@ impl Release {
         if let Some(site) = &self.site {
             relocate(&mut rendering, &site.namespace)?;
         }
+        let is_input = |object: &Value| matches!(text(object, "/kind"), "Job" | "ConfigMap" | "Secret");
+        rendering.job_inputs = sampan_manifests::random::without_generated(&rendering.objects, &is_input);
         let objects = rendering.objects.iter_mut().chain(&mut rendering.hooks).collect();
         rendering.ignored_edits =
             Box::pin(sampan_manifests::random::keep_present(&self.applier, objects)).await?;

@@ -90,6 +90,9 @@ pub(crate) struct Rendering {
     pub(crate) undefined: Vec<String>,
     /// A sentence for each edit that is left out, because the cluster keeps a value with a generated part.
     pub(crate) ignored_edits: Vec<String>,
+    /// The Jobs, ConfigMaps and Secrets at their positions without a chart's generated values, if there are any. A password
+    /// that is changed on the device must not make a migration run again.
+    pub(crate) job_inputs: Option<Vec<Value>>,
     /// Those of the objects' namespaces that are bound to a site.
     pub(crate) bindings: Bindings,
     _lease: Option<Arc<Lease>>,
@@ -324,6 +327,7 @@ impl Package {
             code,
             undefined,
             ignored_edits: Vec::new(),
+            job_inputs: None,
             bindings,
             _lease: lease,
         })

@@ -44,7 +44,8 @@ fn is_among(jobs: &[Job], record: &JobRecord) -> bool {
 /// The Jobs of a version, in their order.
 pub(super) fn of(turn: &Turn<'_>, version: &Version) -> Vec<Job> {
     let mut jobs = Vec::new();
-    for (position, manifest) in version.objects.iter().enumerate().filter(|(_, object)| is_job(object)) {
+    let objects = version.job_inputs.as_ref().unwrap_or(&version.objects);
+    for (position, manifest) in objects.iter().enumerate().filter(|(_, object)| is_job(object)) {
         // An image is the same input under its plain and its pinned name, and another one with other content.
         let mut pinned = manifest.clone();
         visit_containers(&mut pinned, &|container| {
@@ -59,7 +60,7 @@ pub(super) fn of(turn: &Turn<'_>, version: &Version) -> Vec<Job> {
             position,
             target,
             name: job_name(manifest),
-            inputs: sampan_runs::inputs(&pinned, &version.objects, turn.at.uid),
+            inputs: sampan_runs::inputs(&pinned, objects, turn.at.uid),
             is_suspended: manifest.pointer("/spec/suspend") == Some(&Value::Bool(true)),
             has_ttl: manifest.pointer("/spec/ttlSecondsAfterFinished").is_some_and(Value::is_number),
         });
