@@ -44,7 +44,7 @@ pub(crate) struct Sample {
     pub(crate) failed_job: Option<String>,
     /// The pods for which the release is responsible, by their names.
     pub(crate) restarts: BTreeMap<String, Restarts>,
-    /// Whether some pods could not be read.
+    /// Whether some pods could not be read, or their restarts do not count now.
     pub(crate) is_partial: bool,
     /// Whether all that is missing is a node's confirmation, of which no watch will tell.
     pub(crate) is_unconfirmed: bool,

@@ -97,6 +97,7 @@ pub(super) fn sample(turn: &mut Turn<'_>, watched: &Watched, excused: &Excused) 
     let runs = turn.runs();
     let mut sample = Sample::default();
     let mut ready_pods = ReadyPods::new();
+    let mut drain = None;
     for (target, look) in watched.targets.iter().zip(turn.looks(&watched.targets)?) {
         let name = exempt_name(target);
         let is_awaited = excused.awaited.contains(&name);
@@ -119,6 +120,9 @@ pub(super) fn sample(turn: &mut Turn<'_>, watched: &Watched, excused: &Excused) 
             turn.changes.push(Change::Recovered(name.clone()));
         }
         let Some(Shortfall { why, culprit, is_final }) = shortfall else { continue };
+        if let Culprit::Drain(state) = &culprit {
+            drain = Some(format!("{why}; {state}"));
+        }
         if counts && is_final {
             sample.failed_job.get_or_insert_with(|| why.clone());
         }
@@ -136,6 +140,14 @@ pub(super) fn sample(turn: &mut Turn<'_>, watched: &Watched, excused: &Excused) 
         };
         cause.get_or_insert(message);
         sample.unready.get_or_insert(why);
+    }
+    if let Some(drain) = drain {
+        // The other workloads may fail only because they need the drained one, as an application needs its database.
+        if sample.fault.take().is_some() {
+            sample.absent_peer = Some(drain);
+        }
+        sample.restarts.clear();
+        sample.is_partial = true;
     }
     // A site's nodes are asked by their guards, and thousands of metered links must not pay for each restart.
     let has_cause = sample.fault.is_some() || sample.delay.is_some() || sample.absent_peer.is_some();
