@@ -215,8 +215,8 @@ impl<'a> Shell<'a> {
                 seen.unstamped.insert((version, stage), obstacles);
             }
             Query::RemoveWorkloads => seen.workload_left = Some(remove::remove_workloads(release).await?),
-            Query::RemoveFailedPods(claims) => {
-                seen.stopped = Some(remove::remove_failed_pods(release, &claims).await?)
+            Query::RemoveFailedPods(claims, writers) => {
+                seen.stopped = Some(remove::remove_failed_pods(release, &claims, &writers).await?)
             }
             Query::RestorePolicies(version) => {
                 seen.has_policies = Some(scaling::restore_policies(release, &version).await?);

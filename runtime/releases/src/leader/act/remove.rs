@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use http::Method;
+use sampan_api::meta::ObjectMeta;
 use sampan_manifests::Target;
 use sampan_volumes::data::PodName;
 use serde_json::{Value, json};
 
 use crate::api::error::ReleaseError;
 use crate::api::{Release, escape, optional};
-use crate::leader::plan::mounts;
+use crate::leader::plan::{HOOKS_ID, mounts};
 use crate::model::state::ClaimDirectory;
 use crate::model::workloads::{is, is_observed, items, text};
 
@@ -43,6 +44,24 @@ fn mounts_any(object: &Value, claims: &[ClaimDirectory]) -> bool {
     claims.iter().filter_map(|directory| directory.claim.split_once('/')).any(|claim| mounts(object, claim))
 }
 
+/// Whether a pod is the failed version's pod of one of these workloads, which the rollback has pruned or restored.
+fn is_of_writer(pod: &Value, writers: &[&Target], deployments: &[Value]) -> bool {
+    let owner =
+        (text(pod, "/metadata/ownerReferences/0/kind"), text(pod, "/metadata/ownerReferences/0/name"));
+    let hash = text(pod, "/metadata/labels/pod-template-hash");
+    writers.iter().any(|Target { kind, name, .. }| match kind.as_str() {
+        // The rollback replaces any Pod that is no hook.
+        "Pod" => text(pod, "/metadata/name") == name && ObjectMeta::of(pod).annotation(HOOKS_ID).is_some(),
+        "Job" => owner == ("Job", name),
+        "Deployment" => {
+            let restored = deployments.iter().find(|it| text(it, "/metadata/name") == name);
+            owner == ("ReplicaSet", &sampan_readiness::replica_set_name(name, hash))
+                && restored.and_then(sampan_readiness::newest_hash).is_none_or(|newest| newest != hash)
+        }
+        _ => false,
+    })
+}
+
 /// Deletes pods, unless others have taken their names.
 pub(super) async fn delete_pods(release: &Release, pods: &[PodName]) -> Result<(), ReleaseError> {
     for PodName { namespace, name, uid, .. } in pods {
@@ -56,14 +75,18 @@ pub(super) async fn delete_pods(release: &Release, pods: &[PodName]) -> Result<(
     Ok(())
 }
 
-/// Deletes what would start the failed version's pods on these claims again, and then all pods that mount them. Returns
-/// what nothing creates again; `None` while a controller has not seen the rollback yet.
+/// Deletes what would start the failed version's pods on these claims again, and then all pods that mount them. The
+/// same goes for the `writers` that reach them over the network. Returns what nothing creates again; `None` while a controller
+/// has not seen the rollback yet, or a pod of such a writer has not ended.
 pub(super) async fn remove_failed_pods(
     release: &Release,
     claims: &[ClaimDirectory],
+    writers: &[Target],
 ) -> Result<Option<Vec<String>>, ReleaseError> {
-    let namespaces: BTreeSet<&str> =
+    let mut namespaces: BTreeSet<&str> =
         claims.iter().filter_map(|it| Some(it.claim.split_once('/')?.0)).collect();
+    namespaces.extend(writers.iter().filter_map(|writer| writer.namespace.as_deref()));
+    let mut has_writers = false;
     let mut pods = Vec::new();
     let mut stopped = Vec::new();
     for namespace in namespaces {
@@ -78,6 +101,8 @@ pub(super) async fn remove_failed_pods(
         if !deployments.iter().chain(&others).all(is_observed) {
             return Ok(None);
         }
+        let writers = Vec::from_iter(writers.iter().filter(|it| it.namespace.as_deref() == Some(namespace)));
+        let is_writer = |kind: &str, name: &str| writers.iter().any(|it| it.kind == kind && it.name == name);
         let mut doomed = Vec::new();
         // A rolling update keeps the failed revision's pods until the restored ones are ready, which they cannot be yet.
         for set in list("/apis/apps/v1", "replicasets").await? {
@@ -87,7 +112,9 @@ pub(super) async fn remove_failed_pods(
             let hash = text(&set, "/metadata/labels/pod-template-hash");
             let is_outdated =
                 owner.and_then(sampan_readiness::newest_hash).is_some_and(|newest| newest != hash);
-            if is_outdated && set.pointer("/spec/replicas") != Some(&json!(0)) && mounts_any(&set, claims) {
+            let writes = mounts_any(&set, claims)
+                || is_writer("Deployment", text(&set, "/metadata/ownerReferences/0/name"));
+            if is_outdated && set.pointer("/spec/replicas") != Some(&json!(0)) && writes {
                 doomed.push(("apps/v1", "ReplicaSet", "replicasets", set));
             }
         }
@@ -96,7 +123,7 @@ pub(super) async fn remove_failed_pods(
             let is_idle = is(&job, "Complete")
                 || is(&job, "Failed")
                 || job.pointer("/spec/suspend") == Some(&json!(true));
-            if !is_idle && mounts_any(&job, claims) {
+            if !is_idle && (mounts_any(&job, claims) || is_writer("Job", text(&job, "/metadata/name"))) {
                 doomed.push(("batch/v1", "Job", "jobs", job));
             }
         }
@@ -113,10 +140,12 @@ pub(super) async fn remove_failed_pods(
                 stopped.push(target.to_string());
             }
         }
-        let is_user = |pod: &Value| {
-            !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed") && mounts_any(pod, claims)
-        };
-        pods.extend(list("/api/v1", "pods").await?.iter().filter(|pod| is_user(pod)).map(|pod| PodName {
+        let mut users = list("/api/v1", "pods").await?;
+        users.retain(|pod| {
+            !has_ended(pod) && (mounts_any(pod, claims) || is_of_writer(pod, &writers, &deployments))
+        });
+        has_writers |= users.iter().any(|pod| is_of_writer(pod, &writers, &deployments));
+        pods.extend(users.iter().map(|pod| PodName {
             namespace: namespace.to_owned(),
             name: text(pod, "/metadata/name").to_owned(),
             uid: text(pod, "/metadata/uid").to_owned(),
@@ -125,7 +154,7 @@ pub(super) async fn remove_failed_pods(
     }
     delete_pods(release, &pods).await?;
     stopped.extend(pods.iter().filter(|pod| !pod.is_replaced).map(|pod| format!("pod/{}", pod.name)));
-    Ok(Some(stopped))
+    Ok((!has_writers).then_some(stopped))
 }
 
 /// Deletes the workloads in the site's inventory, and their pods. Returns one that is not gone yet.
@@ -178,5 +207,31 @@ mod tests {
     fn a_stateful_sets_pods_are_known_by_their_names() {
         let found = ["db-0", "db-12", "db-backup-0", "db", "web-0"].map(|pod| is_member(pod, "db"));
         assert_eq!(found, [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn a_writers_pods_are_those_of_its_job_and_of_its_failed_revision() {
+        let target = |kind: &str| {
+            serde_json::from_value(json!({"apiVersion": "", "kind": kind, "name": "app", "plural": ""}))
+        };
+        let writers: [Target; 2] = ["Job", "Deployment"].map(|kind| target(kind).unwrap());
+        let template = json!({"metadata": {"labels": {"app": "app"}}, "spec": {"containers": []}});
+        let restored =
+            json!({"kind": "Deployment", "metadata": {"name": "app"}, "spec": {"template": template}});
+        let newest = sampan_readiness::newest_hash(&restored).unwrap();
+        for (kind, name, hash, expected) in [
+            ("Job", "app".to_owned(), "", true),
+            ("Job", "other".to_owned(), "", false),
+            ("ReplicaSet", "app-failed".to_owned(), "failed", true),
+            ("ReplicaSet", format!("app-{newest}"), &newest, false),
+        ] {
+            let metadata = json!({"ownerReferences": [{"kind": kind, "name": name}], "labels": {"pod-template-hash": hash}});
+            let found = is_of_writer(
+                &json!({"metadata": metadata}),
+                &Vec::from_iter(&writers),
+                std::slice::from_ref(&restored),
+            );
+            assert_eq!(found, expected, "{name}");
+        }
     }
 }

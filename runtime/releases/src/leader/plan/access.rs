@@ -80,9 +80,7 @@ fn follow_hooks(turn: &mut Turn<'_>, next: &Update, copy: &DataCopy, progress: &
         } else if progress.failure.is_none() {
             announce(turn, copy, &[target])?;
         } else if is_open(&writer) && is_idle(turn, writer)? {
-            // It must not start once the previous version is back.
-            turn.ensure(Effect::DeleteHook(target.clone()))?;
-            record(turn, copy, writer, Access::None);
+            dismiss(turn, copy, writer)?;
         }
     }
     Ok(())
@@ -106,6 +104,16 @@ fn is_idle(turn: &Turn<'_>, writer: &Writer) -> Flow<bool> {
     Ok(has_started(writer, turn.look(&writer.target)?.start) == Some(false))
 }
 
+/// Records that a writer has not started.
+fn dismiss(turn: &mut Turn<'_>, copy: &DataCopy, writer: &Writer) -> Flow<()> {
+    if writer.target.runs_once() {
+        // No rollback prunes a hook, and this one must not start once the previous version is back.
+        turn.ensure(Effect::DeleteHook(writer.target.clone()))?;
+    }
+    record(turn, copy, writer, Access::None);
+    Ok(())
+}
+
 /// Takes the last look at the writers, just before a rollback removes them.
 pub(super) fn conclude(turn: &mut Turn<'_>, next: &Update) -> Flow<()> {
     let Some(copy) = turn.at.status.copy_of(next) else { return Ok(()) };
@@ -122,7 +130,7 @@ pub(super) fn conclude(turn: &mut Turn<'_>, next: &Update) -> Flow<()> {
         if may_be_back {
             record(turn, copy, writer, Access::Certain);
         } else if is_open(&writer) && is_idle(turn, writer)? {
-            record(turn, copy, writer, Access::None);
+            dismiss(turn, copy, writer)?;
         }
     }
     Ok(())

@@ -102,9 +102,9 @@ pub(crate) enum Query {
     SendStamp(String, stamps::Stage),
     /// `workload_left`: deletes the site's workloads and their pods; one that is not gone yet.
     RemoveWorkloads,
-    /// `stopped`: deletes what would start the failed version's pods on these claims, and these pods. `None` while a
-    /// controller has not seen the rollback; else what nothing creates again.
-    RemoveFailedPods(Vec<ClaimDirectory>),
+    /// `stopped`: deletes what would start the failed version's pods on these claims or of these writers, and these
+    /// pods. `None` while a controller has not seen the rollback, or such a writer runs; else what nothing creates again.
+    RemoveFailedPods(Vec<ClaimDirectory>, Vec<Target>),
     /// `has_policies`: gives StatefulSets their `whenScaled: Delete` back; whether all have it.
     RestorePolicies(Version),
 }

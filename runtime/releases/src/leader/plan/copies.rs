@@ -192,8 +192,15 @@ pub(super) fn close(turn: &mut Turn<'_>, next: &Update) -> Flow<Vec<ClaimDirecto
 /// Puts the copies of these claims back. The previous version's objects must have been applied.
 pub(super) fn put_back(turn: &mut Turn<'_>, next: &Update, claims: &[ClaimDirectory]) -> Flow<()> {
     if !turn.has_reached(Milestone::PodsRemoved) {
-        let stopped = turn.need(turn.seen.stopped.as_ref(), || Query::RemoveFailedPods(claims.to_vec()))?;
-        let Some(stopped) = stopped else { return pending("the controllers have not seen the rollback yet") };
+        // A closed claim keeps away only the pods that mount it. One on a silent node must not hold up the rollback for ever.
+        let writers = turn.at.status.copy_of(next).into_iter().flat_map(|copy| copy.writers.iter().flatten());
+        let is_in_time = turn.age() < turn.at.spec.ready_timeout();
+        let remote =
+            writers.filter(|writer| writer.is_remote && is_in_time).map(|writer| writer.target.clone());
+        let stopped = turn.need(turn.seen.stopped.as_ref(), || {
+            Query::RemoveFailedPods(claims.to_vec(), remote.collect())
+        })?;
+        let Some(stopped) = stopped else { return pending("the failed version's pods are being stopped") };
         for object in stopped {
             let message =
                 format!("The rollback has deleted {object}, which used a claim that gets its copy back");

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use sampan_readiness::by_revision;
 use serde_json::Value;
 
-use crate::model::workloads::{is_observed, items, text};
+use crate::model::workloads::{is, is_observed, items, text};
 
 /// The most that any of these pods has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +62,14 @@ impl Start {
             }
             "Pod" => true,
             // A Job counts the pods that it has deleted, too.
-            "Job" => count("/status/succeeded") + count("/status/failed") <= pods.len() as u64,
+            "Job" => {
+                let counted = ["/status/succeeded", "/status/failed", "/status/terminating"].map(count);
+                let uncounted =
+                    ["/status/uncountedTerminatedPods/succeeded", "/status/uncountedTerminatedPods/failed"];
+                let uncounted = uncounted.map(|list| items(live, list).len() as u64);
+                let is_ending = pods.is_empty() && is(live, "FailureTarget");
+                !is_ending && counted.iter().chain(&uncounted).sum::<u64>() <= pods.len() as u64
+            }
             "Deployment" | "StatefulSet" => is_observed(live),
             // Only the counts of a DaemonSet tell its revisions apart.
             "DaemonSet" => is_observed(live) && outdated.is_empty(),

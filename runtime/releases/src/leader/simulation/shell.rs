@@ -136,7 +136,7 @@ impl Simulation {
                 self.delete_active_jobs();
                 seen.workload_left = Some(None);
             }
-            Query::RemoveFailedPods(_) => {
+            Query::RemoveFailedPods(..) => {
                 self.delete_active_jobs();
                 seen.stopped = Some(Some(Vec::new()));
             }
