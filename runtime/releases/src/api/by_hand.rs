@@ -118,7 +118,14 @@ pub async fn roll_back(
     }
     let (from, to) = subject.status.revocable().ok_or(RequestError::NotRevocable)?;
     subject.patch(json!({"status": {"rollbackRequest": from.bundle.digest}})).await?;
-    report(&format!("Rolling back version {} to version {}.", from.bundle.version, to.bundle.version));
+    let restored = &to.bundle.version;
+    report(&if from.bundle.digest == to.bundle.digest {
+        format!(
+            "Rolling back the changed variables of version {restored}; run the command again for the version itself."
+        )
+    } else {
+        format!("Rolling back version {} to version {restored}.", from.bundle.version)
+    });
 
     let mut last = String::new();
     let status = loop {
@@ -142,7 +149,7 @@ pub async fn roll_back(
     if let Some(why) = status.unready {
         return Err(RequestError::NotReady(why));
     }
-    report(&format!("Version {} runs again.", to.bundle.version));
+    report(&format!("Version {restored} runs again."));
     Ok(())
 }
 

@@ -30,7 +30,7 @@ pub(super) fn call(turn: &Turn<'_>, node: &str, task: &Task) -> Flow<Result<Outc
     turn.need(found, || Query::CallClaims(node.to_owned(), task.clone()))
 }
 
-fn node<'a>(turn: &Turn<'a>, name: &str) -> Flow<Option<&'a Value>> {
+pub(super) fn node<'a>(turn: &Turn<'a>, name: &str) -> Flow<Option<&'a Value>> {
     turn.get(format!("/api/v1/nodes/{}", escape(name)))
 }
 

@@ -38,7 +38,7 @@ fn pod_spec(object: &Value) -> Option<&Value> {
 }
 
 /// What the pods of a workload cannot start without. Pull secrets are not among that.
-fn required_inputs(object: &Value) -> BTreeSet<Input> {
+pub(super) fn required_inputs(object: &Value) -> BTreeSet<Input> {
     let mut inputs = BTreeSet::new();
     let Some(spec) = pod_spec(object) else { return inputs };
     let mut add = |kind: InputKind, reference: Option<&Value>| {

@@ -13,12 +13,13 @@ use serde_json::{Value, json};
 use super::action::Version;
 use super::claims::{ClaimName, name_of};
 use super::hook_order::{in_order, is_awaited};
+use super::inputs::required_inputs;
 use super::reach::{Reach, Route, has_pods};
 use super::turn::{Flow, Turn, failed};
 use super::{copies, hooks, jobs};
 use crate::model::hashes;
-use crate::model::state::{Access, Basis, ClaimDirectory, DataCopy, Switch, Update, Writer};
-use crate::model::workloads::{is_job, text};
+use crate::model::state::{Access, Basis, ClaimDirectory, DataCopy, Input, Switch, Update, Writer};
+use crate::model::workloads::{is, is_job, text};
 
 /// The annotation of a claim that is never copied, with `"false"`, or that any update may write, with `"true"`.
 const COPY: &str = "sampan.dev/copy-before-update";
@@ -69,14 +70,34 @@ fn claims<'a>(turn: &Turn<'a>, versions: [&Version; 2]) -> Flow<Vec<Claim<'a>>> 
     Ok(claims)
 }
 
+/// The ConfigMaps and Secrets of the device that a version's pods read. The address of a database may be in them.
+fn device_settings<'a>(turn: &Turn<'a>, version: &Version) -> Flow<Vec<&'a Value>> {
+    let is_shipped = |input: &Input| {
+        let is_it = |it: &&Value| {
+            text(it, "/kind") == input.kind.name() && name_of(it) == (&input.namespace, &input.name)
+        };
+        let shipped = version.objects.iter().find(is_it);
+        shipped.is_some_and(|it| ObjectMeta::of(it).annotation("sampan.dev/create-only").is_none())
+    };
+    let inputs: BTreeSet<Input> =
+        version.objects.iter().chain(&version.hooks).flat_map(required_inputs).collect();
+    let mut found = Vec::new();
+    for input in inputs.iter().filter(|input| input.key.is_none() && !is_shipped(input)) {
+        let (namespace, name) = (escape(&input.namespace), escape(&input.name));
+        found.extend(turn.get(format!("/api/v1/namespaces/{namespace}/{}/{name}", input.kind.plural()))?);
+    }
+    Ok(found)
+}
+
 fn newcomers<'a>(
-    turn: &Turn<'_>,
+    turn: &Turn<'a>,
     [version, previous]: [&'a Version; 2],
     changed: &[bool],
     switch: &Switch,
 ) -> Flow<Vec<Newcomer<'a>>> {
-    let release: Vec<&Value> =
+    let mut release: Vec<&Value> =
         version.objects.iter().chain(&version.hooks).chain(&previous.objects).collect();
+    release.extend(device_settings(turn, version)?);
     let mut found: Vec<Newcomer<'a>> = Vec::new();
     for event in [switch.pre_hooks, switch.post_hooks].into_iter().flatten() {
         for (position, hook, _) in in_order(version, event, switch.basis) {
@@ -105,17 +126,21 @@ fn newcomers<'a>(
     Ok(found)
 }
 
-/// The directory of a claim; `None` for a volume that the user has made.
-fn directory(turn: &Turn<'_>, claim: &Claim<'_>) -> Flow<Option<ClaimDirectory>> {
+/// The directory of a claim, or why it cannot be copied.
+fn directory(turn: &Turn<'_>, claim: &Claim<'_>) -> Flow<Result<ClaimDirectory, String>> {
     let held = turn.get(format!("/api/v1/persistentvolumes/{}", escape(claim.volume)))?;
     let held: PersistentVolume =
         held.and_then(|held| sampan_client::from_json(held).ok()).unwrap_or_default();
-    let place = volume::provisioned_on(&held).zip(volume::path(&held));
-    Ok(place.map(|(node, path)| ClaimDirectory {
-        claim: claim.key(),
-        node: node.to_owned(),
-        path: path.to_owned(),
-    }))
+    let Some((node, path)) = volume::provisioned_on(&held).zip(volume::path(&held)) else {
+        return Ok(Err("its volume is one of yours".to_owned()));
+    };
+    // The update waits for any other node.
+    let is_given_up =
+        |live: &Value| !is(live, "Ready") && live.pointer("/spec/unschedulable") == Some(&json!(true));
+    if copies::node(turn, node)?.is_none_or(is_given_up) {
+        return Ok(Err(format!("node {node} is gone, or offline and cordoned")));
+    }
+    Ok(Ok(ClaimDirectory { claim: claim.key(), node: node.to_owned(), path: path.to_owned() }))
 }
 
 fn writer(newcomer: &Newcomer<'_>, copied: &[&Claim<'_>]) -> Writer {
@@ -154,12 +179,14 @@ pub(super) fn prepare(
         if !is_chosen || claim.is_wanted == Some(false) {
             continue;
         }
-        if let Some(directory) = directory(turn, claim)? {
-            copied.push(claim);
-            directories.push(directory);
-            continue;
-        }
-        let why = format!("the claim {} cannot be copied, because its volume is one of yours", claim.key());
+        let why = match directory(turn, claim)? {
+            Ok(directory) => {
+                copied.push(claim);
+                directories.push(directory);
+                continue;
+            }
+            Err(why) => format!("the claim {} cannot be copied, because {why}", claim.key()),
+        };
         if policy == Some(true) {
             return failed(format!("{why}; annotate it with {COPY}=false"));
         }

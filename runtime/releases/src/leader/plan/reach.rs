@@ -114,6 +114,15 @@ impl<'a> Reach<'a> {
         Self { object, servers: release.iter().copied().filter(is_server).collect() }
     }
 
+    /// The workloads with claims behind the Services that it names.
+    pub(super) fn servers(&self) -> impl Iterator<Item = &'a Value> {
+        self.servers.iter().copied().filter(|server| {
+            let has_claim =
+                writable_volumes(server).iter().any(|it| it.get("persistentVolumeClaim").is_some());
+            has_claim || !items(server, "/spec/volumeClaimTemplates").is_empty()
+        })
+    }
+
     /// Whether it can write a directory of its node, which no copy has.
     pub(super) fn has_host_path(&self) -> bool {
         writable_volumes(self.object).iter().any(|volume| volume.get("hostPath").is_some())

@@ -5,6 +5,7 @@ use sampan_readiness::references::refers_to;
 use serde_json::Value;
 
 use super::claims::{has_claim, mounts};
+use super::reach::Reach;
 use crate::model::package::Rendering;
 use crate::model::workloads::{is_job, items, namespace_of, pod_specs, text};
 
@@ -58,15 +59,18 @@ fn differences<'a>(
 }
 
 /// For each object, whether the update may break it: it is [`changed`], its pods have data that a changed Job or a hook of the
-/// update works on, or a NetworkPolicy of its namespace changes.
+/// update works on, also through a Service, or a NetworkPolicy of its namespace changes.
 pub(super) fn affected(version: &Rendering, previous: &Rendering, changed: &[bool]) -> Vec<bool> {
     let is_of_upgrade = |object: &&Value| {
         let events = Hook::of(object).map(|hook| hook.events).unwrap_or_default();
         events.contains(&HookEvent::PreUpgrade) || events.contains(&HookEvent::PostUpgrade)
     };
     let jobs = version.objects.iter().zip(changed).filter(|(object, changed)| **changed && is_job(object));
+    let release = Vec::from_iter(version.objects.iter().chain(&version.hooks));
     let mut claims = Vec::new();
+    let mut servers = Vec::new();
     for run in jobs.map(|(job, _)| job).chain(version.hooks.iter().filter(is_of_upgrade)) {
+        servers.extend(Reach::of(run, &release).servers());
         for volume in pods_of(run).into_iter().flat_map(|spec| items(spec, "/volumes")) {
             let claim = text(volume, "/persistentVolumeClaim/claimName");
             claims.extend((!claim.is_empty()).then_some((namespace_of(run), claim)));
@@ -75,9 +79,12 @@ pub(super) fn affected(version: &Rendering, previous: &Rendering, changed: &[boo
     let policies = differences(version, previous, changed, &["NetworkPolicy"]);
     let is_affected = |object: &Value| {
         let has_data = claims.iter().any(|claim| mounts(object, *claim) || has_claim(object, *claim));
+        let is_migrated = |server: &Value| servers.iter().any(|migrated| is_namesake(migrated, server));
+        let needs_server = !servers.is_empty()
+            && (is_migrated(object) || Reach::of(object, &release).servers().any(is_migrated));
         let has_policy = policies.iter().any(|policy| namespace_of(policy) == namespace_of(object));
         // A Job that does not run again is not affected by anything.
-        !is_job(object) && !pods_of(object).is_empty() && (has_data || has_policy)
+        !is_job(object) && !pods_of(object).is_empty() && (has_data || needs_server || has_policy)
     };
     version.objects.iter().zip(changed).map(|(object, changed)| *changed || is_affected(object)).collect()
 }
@@ -103,6 +110,23 @@ mod tests {
         rendering.objects.extend(setting.map(map));
         rendering.objects.extend_from_slice(more);
         rendering
+    }
+
+    #[test]
+    fn a_migration_through_a_service_affects_the_server_and_its_clients() {
+        let pod = |name: &str, word: &str| {
+            let main = json!({"args": [word], "volumeMounts": [{"name": name}]});
+            let spec =
+                json!({"containers": [main], "volumes": [{"name": "db", "persistentVolumeClaim": {}}]});
+            json!({"kind": "Pod", "metadata": {"name": name, "labels": {"app": name}}, "spec": spec})
+        };
+        let service =
+            json!({"kind": "Service", "metadata": {"name": "sql"}, "spec": {"selector": {"app": "db"}}});
+        let mut version = Rendering::default();
+        version.objects = vec![pod("db", ""), pod("web", "sql"), pod("meter", ""), service];
+        version.hooks = vec![pod("migrate", "sql")];
+        version.hooks[0]["metadata"]["annotations"] = json!({"helm.sh/hook": "pre-upgrade"});
+        assert_eq!(affected(&version, &version, &[false; 4]), [true, true, false, false]);
     }
 
     #[test]

@@ -75,10 +75,20 @@ impl DataCopy {
 
     /// Whether putting it back takes back the work of a hook or a Job of its update.
     pub(crate) fn covers(&self, target: &Target) -> bool {
-        self.has_writer(&|writer| writer == target)
+        self.has_writer(&|writer| writer.target == *target)
     }
 
-    pub(super) fn has_writer(&self, is_meant: &dyn Fn(&Target) -> bool) -> bool {
-        self.writers.as_ref().is_none_or(|writers| writers.iter().any(|writer| is_meant(&writer.target)))
+    fn has_writer(&self, is_meant: &dyn Fn(&Writer) -> bool) -> bool {
+        self.writers.as_ref().is_none_or(|writers| writers.iter().any(is_meant))
+    }
+
+    /// Whether the rollback takes back the work of a Job of its update, which has this name in the records of runs.
+    pub(super) fn undoes(&self, job: &str) -> bool {
+        // Nobody knows where the work of a Job without claims is, unless all of them go back.
+        let is_whole = self.used_claims().count() == self.claims.len();
+        self.has_writer(&|Writer { target, claims, .. }| {
+            let name = target.namespace.as_deref().zip(Some(target.name.as_str()));
+            name == job.split_once('/') && (is_whole || !claims.is_empty())
+        })
     }
 }

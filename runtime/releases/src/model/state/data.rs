@@ -105,11 +105,7 @@ impl Status {
     /// Records that the rollback of an update has put back a copy, which lacks the work of the Jobs since.
     pub(crate) fn undo_runs(&mut self, update: &Update) {
         let Some(copy) = self.copy_of(update).cloned() else { return };
-        let is_elsewhere = |record: &JobRecord| {
-            let name = record.job.split_once('/');
-            let is_its_job = |job: &Target| job.namespace.as_deref().zip(Some(job.name.as_str())) == name;
-            record.serial >= copy.serial && !copy.has_writer(&is_its_job)
-        };
+        let is_elsewhere = |record: &JobRecord| record.serial >= copy.serial && !copy.undoes(&record.job);
         if let Some(runs) = &mut self.runs {
             runs.undo_since(copy.serial.max(1), &is_elsewhere);
         }
