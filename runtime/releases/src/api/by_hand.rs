@@ -33,6 +33,9 @@ pub enum RequestError {
     /// The leader has not begun the rollback; with the status' message.
     #[error("the rollback was refused: {0}")]
     Refused(String),
+    /// The rollback is over, and a copy was missing or out of reach.
+    #[error("the previous version is back, but without all of its data")]
+    DataLeft,
     /// The rollback is over, with this shortfall.
     #[error("the previous version is back, but not ready: {0}")]
     NotReady(String),
@@ -145,6 +148,9 @@ pub async fn roll_back(
     }
     for line in status.remarks_on(&from.bundle.digest) {
         report(line);
+    }
+    if status.has_left_claim(&from.bundle.digest) {
+        return Err(RequestError::DataLeft);
     }
     if let Some(why) = status.unready {
         return Err(RequestError::NotReady(why));

@@ -11,6 +11,9 @@ use super::{Access, ClaimDirectory, DataCopy, PendingEvent, Revision, Status, Un
 /// How many replaced directories, and how many remarks, a status lists.
 const MAX_LISTED: usize = 32;
 
+/// What the remark about a claim says that a rollback has left as it is.
+const LEFT: &str = "keeps the data of version";
+
 /// What a claim had when a rollback put its copy back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeptData {
@@ -79,6 +82,11 @@ impl Status {
         self.remarks.as_ref().filter(|remarks| remarks.digest == digest).map_or(&[], |remarks| &remarks.lines)
     }
 
+    /// Whether the rollback of the bundle with this digest has left a claim without its copy.
+    pub(crate) fn has_left_claim(&self, digest: &str) -> bool {
+        self.remarks_on(digest).iter().any(|line| line.contains(LEFT))
+    }
+
     /// Records that the rollback of an update leaves a claim as it is, and its copy too.
     pub(crate) fn leave_claim(
         &mut self,
@@ -97,7 +105,7 @@ impl Status {
         }
         let version = &update.revision.bundle.version;
         let message = format!(
-            "The claim {claim} keeps the data of version {version}: {why}; 'sampan volume ls' lists the copies that are left"
+            "The claim {claim} {LEFT} {version}: {why}; 'sampan volume ls' lists the copies that are left"
         );
         self.remark(&update.revision, ReleaseReason::ClaimNotRolledBack, message)
     }
