@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::model::health::Exit;
-use crate::model::workloads::{condition, items, text};
+use crate::model::workloads::{condition, is, items, text};
 
 /// The reasons of a failed pod that say nothing against its program. After `AlreadyFailed`, no server has seen it end.
 const BLAMELESS: [&str; 3] = ["", "Terminated", "AlreadyFailed"];
@@ -13,6 +13,20 @@ fn is_cut_short(pod: &Value) -> bool {
         items(pod, "/status/initContainerStatuses").iter().chain(items(pod, "/status/containerStatuses"));
     let mut ends = containers.filter_map(|status| status.pointer("/state/terminated"));
     BLAMELESS.contains(&text(pod, "/status/reason")) && ends.all(|end| Exit::of(end) != Exit::Crash)
+}
+
+/// Whether any attempt of a Job or a Pod was ended from outside, whatever has become of the later ones.
+pub(crate) fn has_lost_attempt(live: &Value, pods: &[Value]) -> bool {
+    let failed: Vec<&Value> = pods.iter().filter(|pod| text(pod, "/status/phase") == "Failed").collect();
+    let counted = live.pointer("/status/failed").and_then(Value::as_u64).unwrap_or_default();
+    let statuses = pods.iter().flat_map(|pod| items(pod, "/status/containerStatuses"));
+    let mut earlier_ends = statuses.filter_map(|status| status.pointer("/lastState/terminated"));
+    // The Job has not ended, so it has not deleted the missing pods itself.
+    let has_lost_pods = counted > failed.len() as u64 && !is(live, "Failed") && !is(live, "FailureTarget");
+    has_lost_pods
+        || failed.iter().any(|pod| is_cut_short(pod))
+        || earlier_ends.any(|end| Exit::of(end) != Exit::Crash)
+        || was_interrupted(live, pods)
 }
 
 /// Whether all failures of a Job or a Pod came from outside.
@@ -35,6 +49,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_job_that_has_succeeded_may_have_lost_an_attempt() {
+        let end = |reason: &str| json!({"terminated": {"reason": reason, "exitCode": 255}});
+        let failed =
+            |reason| json!({"status": {"phase": "Failed", "containerStatuses": [{"state": end(reason)}]}});
+        let restarted = |reason| json!({"status": {"containerStatuses": [{"lastState": end(reason)}]}});
+        for (failures, pod, expected) in [
+            (0, json!({}), false),
+            (1, json!({}), true),
+            (1, failed("Unknown"), true),
+            (1, failed("Error"), false),
+            (0, restarted("Unknown"), true),
+            (0, restarted("Error"), false),
+        ] {
+            let live = json!({"status": {"succeeded": 1, "failed": failures}});
+            assert_eq!(has_lost_attempt(&live, std::slice::from_ref(&pod)), expected, "{pod}");
+        }
+    }
 
     #[test]
     fn a_job_was_interrupted_if_none_of_its_pods_has_failed_by_itself() {

@@ -28,6 +28,11 @@ fn deletes(hook: &Hook, policy: DeletePolicy, target: &Target) -> bool {
     is_implied || hook.policies.contains(&policy)
 }
 
+/// Whether a hook's object was created for these hooks, and not for earlier ones.
+fn is_of(progress: &Hooks, live: &Value) -> bool {
+    sampan_api::meta::ObjectMeta::of(live).annotation(HOOKS_ID) == Some(&progress.id())
+}
+
 /// How far a hook has come. As in Helm, only Jobs and Pods are awaited, and only their own status ends the wait.
 fn outcome(target: &Target, live: &Value) -> Readiness {
     let cause = || readiness(live, &[]).cause().unwrap_or("it has not ended").to_owned();
@@ -106,7 +111,15 @@ pub(super) fn run(turn: &mut Turn<'_>, next: &Update, progress: &Hooks, version:
         return progress.failure.clone().map_or(Ok(Report::Done), failed);
     };
 
-    let report = match attempt(start(turn, next, progress, version, (*position, hook)))? {
+    let started = attempt(start(turn, next, progress, version, (*position, hook)))?;
+    if started.is_ok()
+        && let (target, Some(live)) = read(turn, version, *position)?
+        && is_of(progress, live)
+        && let Some(report) = interruptions::on_copied_data(turn, next, target)?
+    {
+        return Ok(report);
+    }
+    let report = match started {
         Ok((_, Readiness::Ready)) => Report::Done,
         Ok((target, state)) => {
             // The look also names what is wrong with the pods, and knows whether a node is to blame.
@@ -115,7 +128,7 @@ pub(super) fn run(turn: &mut Turn<'_>, next: &Update, progress: &Hooks, version:
                 unready.unwrap_or_else(|| (format!("{target}: it has not ended"), Culprit::Release));
             match (state, culprit) {
                 (Readiness::Failed(_), _) => {
-                    interruptions::of_run(turn, next, target)?.unwrap_or(Report::Failed(why))
+                    interruptions::after_failure(turn, next, target)?.unwrap_or(Report::Failed(why))
                 }
                 (_, Culprit::Drain(node)) => {
                     let drained = Sample { absent_peer: Some(format!("{why}; {node}")), ..Sample::default() };
@@ -170,9 +183,7 @@ fn start<'a>(
     let id = progress.id();
     let state = match live {
         None => JobState::Absent,
-        Some(live) if sampan_api::meta::ObjectMeta::of(live).annotation(HOOKS_ID) == Some(&id) => {
-            JobState::Active
-        }
+        Some(live) if is_of(progress, live) => JobState::Active,
         Some(live) if live.pointer("/metadata/deletionTimestamp").is_some() => JobState::Leaving,
         Some(_) if deletes(hook, DeletePolicy::BeforeHookCreation, target) => JobState::Other,
         // The hook is applied over it.

@@ -8,7 +8,7 @@ use sampan_manifests::Target;
 use serde_json::Value;
 
 use super::starts::Start;
-use crate::model::endings::was_interrupted;
+use crate::model::endings::{has_lost_attempt, was_interrupted};
 use crate::model::health::{self, Culprit, Exit, Restarts};
 use crate::model::workloads::{is, text};
 
@@ -48,6 +48,8 @@ pub(crate) struct Look {
     pub(super) start: Start,
     /// Whether it is a Job or a Pod whose failures all came from outside.
     pub(super) was_interrupted: bool,
+    /// Whether any did.
+    pub(super) has_lost_attempt: bool,
     last_crash: Option<Timestamp>,
     /// A Job as it is, for its record.
     pub(super) job: Option<Workload>,
@@ -93,6 +95,7 @@ impl Look {
         };
         let mut look = Self {
             start,
+            has_lost_attempt: target.runs_once() && has_lost_attempt(&workload.live, &workload.pods),
             was_interrupted: target.runs_once() && was_interrupted(&workload.live, &workload.pods),
             unready: verdict.cause().map(|cause| (format!("{target}: {cause}"), culprit)),
             ..Self::default()

@@ -208,10 +208,9 @@ pub(super) fn verify(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
     };
     let sample = sample(turn, &watched, &excused)?;
     let restarts = sample.restarts.clone();
-    let mut report = match sample.failed_job.clone() {
-        Some(why) => interruptions::of_jobs(turn, next, &watched)?.unwrap_or(Report::Failed(why)),
-        None => observe(turn, next, sample, min_ready),
-    };
+    let of_jobs =
+        interruptions::of_jobs(turn, next, &watched)?.or(sample.failed_job.clone().map(Report::Failed));
+    let mut report = of_jobs.unwrap_or_else(|| observe(turn, next, sample, min_ready));
     // Ports are tried only for a verdict, because each connection may cost a call over a metered link.
     if report == Report::Done
         && let Some(why) = turn.inspect(&watched.targets, Depth::Connections)?.fault(&next.baseline)

@@ -78,6 +78,11 @@ impl DataCopy {
         self.has_writer(&|writer| writer.target == *target)
     }
 
+    /// Whether it has a claim that a hook or a Job can write.
+    pub(crate) fn protects(&self, target: &Target) -> bool {
+        self.has_writer(&|writer| writer.target == *target && !writer.claims.is_empty())
+    }
+
     fn has_writer(&self, is_meant: &dyn Fn(&Writer) -> bool) -> bool {
         self.writers.as_ref().is_none_or(|writers| writers.iter().any(is_meant))
     }
