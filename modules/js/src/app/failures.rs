@@ -15,7 +15,6 @@ const LAPSE: Duration = Duration::from_secs(120);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CallKind {
     Request,
-    /// Only the first attempt can fail, so that one bad message counts once.
     Message,
     Schedule,
 }
@@ -25,6 +24,7 @@ pub(super) enum CallKind {
 pub(super) struct Failures {
     streaks: BTreeMap<CallKind, Streak>,
     has_served: bool,
+    has_handled: bool,
     /// When a request last missed its server.
     pub(super) peer_missed: Option<Instant>,
 }
@@ -40,6 +40,7 @@ impl Failures {
     pub(super) fn succeed(&mut self, kind: CallKind) {
         self.streaks.remove(&kind);
         self.has_served |= kind == CallKind::Request;
+        self.has_handled |= kind == CallKind::Message;
     }
 
     pub(super) fn fail(&mut self, kind: CallKind, now: Instant) {
@@ -49,7 +50,16 @@ impl Failures {
         self.streaks.insert(kind, Streak { length: before.saturating_add(1), last: now, cause });
     }
 
-    pub(super) fn problem(&mut self, now: Instant) -> Option<Problem> {
+    /// Records the failure of a message's retry. One bad message counts once. But a failed message holds up its topic, so a
+    /// script that has never handled one would not get to fail any other.
+    pub(super) fn fail_again(&mut self, now: Instant) {
+        if !self.has_handled {
+            self.fail(CallKind::Message, now);
+        }
+    }
+
+    /// `received` is the number of messages that have arrived for this version.
+    pub(super) fn problem(&mut self, received: u64, now: Instant) -> Option<Problem> {
         let requests = self.streaks.get(&CallKind::Request);
         if self.has_served && requests.is_some_and(|streak| now - streak.last >= LAPSE) {
             self.succeed(CallKind::Request);
@@ -57,12 +67,14 @@ impl Failures {
         self.streaks.iter().find_map(|(kind, streak)| {
             let (limit, calls) = match kind {
                 CallKind::Request => (10, "requests"),
-                CallKind::Message => (5, "messages"),
+                CallKind::Message => (5, "calls for messages"),
                 CallKind::Schedule => (3, "scheduled calls"),
             };
             let message =
                 format!("the last {limit} {calls} have all failed; the container's log has the errors");
-            (streak.length >= limit).then(|| Problem::new("CallsFailing", streak.cause, message))
+            let are_enough = *kind != CallKind::Message || received >= u64::from(limit);
+            (streak.length >= limit && are_enough)
+                .then(|| Problem::new("CallsFailing", streak.cause, message))
         })
     }
 }
@@ -72,15 +84,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn retries_count_only_while_no_message_has_succeeded_and_others_wait() {
+        let now = Instant::now();
+        for (has_handled, received, expected) in [(false, 5, true), (false, 1, false), (true, 5, false)] {
+            let mut failures = Failures { has_handled, ..Failures::default() };
+            failures.fail(CallKind::Message, now);
+            (0..4).for_each(|_| failures.fail_again(now));
+            assert_eq!(failures.problem(received, now).is_some(), expected);
+        }
+    }
+
+    #[test]
     fn a_series_of_failures_is_a_problem_until_a_call_succeeds_or_the_series_lapses() {
         let now = Instant::now();
         let mut failures = Failures::default();
         for later in [Some(Cause::Other), None] {
             (0..9).for_each(|_| failures.fail(CallKind::Request, now));
-            assert_eq!(failures.problem(now), None);
+            assert_eq!(failures.problem(0, now), None);
             failures.fail(CallKind::Request, now);
-            assert!(failures.problem(now).is_some());
-            assert_eq!(failures.problem(now + LAPSE).map(|problem| problem.cause), later);
+            assert!(failures.problem(0, now).is_some());
+            assert_eq!(failures.problem(0, now + LAPSE).map(|problem| problem.cause), later);
             failures.succeed(CallKind::Request);
         }
     }

@@ -120,6 +120,9 @@ impl App {
             .collect();
         self.exports = exports;
         self.failures = Failures::default();
+        if let Some(broker) = &mut self.broker {
+            broker.received = 0;
+        }
         if self.volume.is_some() || !self.exports.filters.is_empty() {
             self.declare_data();
         }

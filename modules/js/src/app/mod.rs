@@ -324,6 +324,7 @@ impl App {
                 match outcome {
                     Outcome::Handled => self.failures.succeed(CallKind::Message),
                     Outcome::Failed(_) if attempt.is_first() => self.failures.fail(CallKind::Message, now),
+                    Outcome::Failed(_) => self.failures.fail_again(now),
                     _ => {}
                 }
                 if let Some(broker) = &mut self.broker {
@@ -385,7 +386,8 @@ impl App {
             problems.push(Problem::new("InvalidConfiguration", Cause::Other, mistake));
         }
         problems.extend(self.broker.iter_mut().flat_map(|broker| broker.problems(now)));
-        problems.extend(self.failures.problem(now));
+        let received = self.broker.as_ref().map_or(0, |broker| broker.received);
+        problems.extend(self.failures.problem(received, now));
         self.reporter.set(problems);
     }
 

@@ -125,6 +125,8 @@ pub struct Broker {
     birth_retry: Option<Instant>,
     /// Whether the outbox has ever refused messages.
     pub has_outbox_failed: bool,
+    /// How many messages have arrived since the script was loaded.
+    pub received: u64,
     health: Health,
 }
 
@@ -178,6 +180,7 @@ impl Broker {
             birth_receipt: None,
             birth_retry: None,
             has_outbox_failed: false,
+            received: 0,
             health,
         })
     }
@@ -438,6 +441,7 @@ impl Broker {
             disposition: Disposition::Handle,
             token,
         };
+        self.received += 1;
         self.inbox.receive(delivery, now);
     }
 

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_api::problems::PROBLEM;
 use sampan_manifests::Target;
 use serde_json::Value;
 
 use super::starts::Start;
 use crate::model::endings::{has_lost_attempt, was_interrupted};
 use crate::model::health::{self, Culprit, Exit, Restarts};
-use crate::model::workloads::{is, text};
+use crate::model::workloads::{condition, is, text};
 
 /// Kinds that are always ready, and may be large.
 const ALWAYS_READY_KINDS: [&str; 3] = ["ConfigMap", "Secret", "CustomResourceDefinition"];
@@ -50,6 +51,8 @@ pub(crate) struct Look {
     pub(super) was_interrupted: bool,
     /// Whether any did.
     pub(super) has_lost_attempt: bool,
+    /// Whether a message that keeps failing holds up one of its pods. Any later version will get that message first.
+    pub(super) has_stuck_message: bool,
     last_crash: Option<Timestamp>,
     /// A Job as it is, for its record.
     pub(super) job: Option<Workload>,
@@ -74,6 +77,12 @@ pub(super) fn exempt_name(target: &Target) -> String {
     format!("{}/{target}", target.namespace.as_deref().unwrap_or_default())
 }
 
+fn has_stuck_message(pod: &Value) -> bool {
+    // A script without a claim cannot set the message aside, and reports that instead.
+    let reason = condition(pod, PROBLEM).map(|problem| text(problem, "/reason"));
+    is(pod, PROBLEM) && matches!(reason, Some("TopicStuck" | "StorageFull"))
+}
+
 impl Look {
     pub(crate) fn missing(target: &Target) -> Self {
         let unready = Some((format!("{target} does not exist"), Culprit::Release));
@@ -95,6 +104,7 @@ impl Look {
         };
         let mut look = Self {
             start,
+            has_stuck_message: workload.pods.iter().any(has_stuck_message),
             has_lost_attempt: target.runs_once() && has_lost_attempt(&workload.live, &workload.pods),
             was_interrupted: target.runs_once() && was_interrupted(&workload.live, &workload.pods),
             unready: verdict.cause().map(|cause| (format!("{target}: {cause}"), culprit)),

@@ -160,7 +160,7 @@ fn excuse(
     let mut excused = Excused::default();
     for ((position, target), look) in judged.into_iter().zip(turn.looks(&targets)?) {
         let name = exempt_name(target);
-        if look.blames(&Culprit::Calls) {
+        if look.blames(&Culprit::Calls) || look.has_stuck_message {
             excused.tolerance.failing_calls.insert(name.clone());
         }
         let job = jobs.iter().find(|job| job.position == position);
