@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use sampan_util::bounded;
 use serde_json::Value;
 
+use crate::config_text;
 use sampan_base::error::{CommandError, WithContext};
 
 /// The default file of `sampan server` and `sampan agent`; it may be missing.
@@ -76,7 +77,7 @@ fn options(
     given: &[OsString],
 ) -> Result<(Vec<OsString>, Vec<ForeignOption>), CommandError> {
     let wrong = |what: String| CommandError::new(format!("configuration file {}: {what}", file.display()));
-    let content = parse(text).map_err(wrong)?;
+    let content = config_text::parse(text).map_err(wrong)?;
     let content = match content {
         Value::Object(content) => content,
         Value::Null => return Ok(Default::default()),
@@ -105,30 +106,21 @@ fn options(
         };
         for value in values {
             match (takes_value, value) {
-                (false, Value::Bool(true)) => options.push(format!("--{key}").into()),
-                (false, Value::Bool(false)) => {}
-                (false, _) => return Err(wrong(format!("{key}: must be true or false"))),
-                (true, Value::String(text)) => options.push(format!("--{key}={text}").into()),
-                (true, Value::Number(number)) => options.push(format!("--{key}={number}").into()),
-                (true, Value::Bool(value))
-                    if argument.get_num_args().is_some_and(|range| range.min_values() == 0) =>
-                {
-                    options.push(format!("--{key}={value}").into());
+                (true, Value::String(text)) => {
+                    options.push(format!("--{key}={}", config_text::value_for(argument, text)).into());
                 }
                 (true, _) => {
                     return Err(wrong(format!("{key}: must be a string or a number, or a list of them")));
                 }
+                (false, value) => match value.as_str().and_then(config_text::boolean) {
+                    Some(true) => options.push(format!("--{key}").into()),
+                    Some(false) => {}
+                    None => return Err(wrong(format!("{key}: must be true or false"))),
+                },
             }
         }
     }
     Ok((options, others))
-}
-
-/// The content of a configuration file, or why it has none.
-pub(crate) fn parse(text: &str) -> Result<Value, String> {
-    let text = sampan_manifests::without_empty_documents(text);
-    serde_saphyr::from_str(&text)
-        .map_err(|error| format!("not YAML: {}", error.to_string().lines().next().unwrap_or_default()))
 }
 
 /// Which of `server` and `agent`, the commands that share such files, has this option.
@@ -202,6 +194,40 @@ mod tests {
             assert!(options.iter().any(|o| o == wanted), "{wanted}: {options:?}");
         }
         assert_eq!(expanded("", &[]).unwrap(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn every_option_gets_its_value_as_it_is_written() {
+        let command = crate::args::command();
+        for name in ["server", "agent", "dev"] {
+            for option in command.find_subcommand(name).unwrap().get_arguments() {
+                let Some(key) = option.get_long().filter(|key| !["config", "help"].contains(key)) else {
+                    continue;
+                };
+                let of = |value: &str| expanded_for(name, &format!("{key}: {value}"), &[]).unwrap().0;
+                if !option.get_action().takes_values() {
+                    assert_eq!((of("true"), of("false")), (vec![format!("--{key}")], vec![]));
+                    continue;
+                }
+                for value in ["007", "0640", "1.10", "false", "true"] {
+                    assert_eq!(of(value), [format!("--{key}={value}")]);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_value_has_its_meaning_in_yaml_only_if_its_option_refuses_the_text() {
+        for (yaml, expected) in [
+            ("stand-ins: no", "--stand-ins=false"),
+            ("node-name: no", "--node-name=no"),
+            ("max-pods: 1_000", "--max-pods=1000"),
+            ("token: 1_000", "--token=1_000"),
+            ("tls-san: [1.10]", "--tls-san=1.10"),
+            ("write-kubeconfig-mode: 0o640", "--write-kubeconfig-mode=0o640"),
+        ] {
+            assert_eq!(expanded(yaml, &[]).unwrap(), [expected]);
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 pub mod args;
 pub mod config_file;
+mod config_text;
 pub mod installed;
 pub mod local_service;
 pub mod node_name;

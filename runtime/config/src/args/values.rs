@@ -34,7 +34,7 @@ pub(super) enum InvalidValue {
 
 /// Permissions of a file.
 pub(super) fn octal(text: &str) -> Result<u32, InvalidValue> {
-    match u32::from_str_radix(text, 8) {
+    match u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8) {
         Ok(mode) if mode <= 0o777 => Ok(mode),
         _ => Err(InvalidValue::FileMode(text.to_owned())),
     }

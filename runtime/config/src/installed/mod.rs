@@ -155,11 +155,7 @@ impl InstalledService {
         if let Some(value) = option_value(&self.options, option, short) {
             return Some(value.to_owned());
         }
-        match self.configured.get(option)? {
-            Value::String(text) => Some(text.clone()),
-            Value::Number(number) => Some(number.to_string()),
-            _ => None,
-        }
+        self.configured.get(option)?.as_str().map(str::to_owned)
     }
 
     /// The same for an option that names a file or a directory.
@@ -205,7 +201,7 @@ pub fn user_ids(root: &Path, name: &str) -> Option<(u32, u32)> {
 /// A missing file has no options, unless the service names it: then it does not start.
 fn read_config(files: &Files<'_>, path: &Path, is_named: bool) -> Result<Value, String> {
     match files.read(path) {
-        Ok(text) => config_file::parse(&text),
+        Ok(text) => crate::config_text::parse(&text),
         Err(error) if error.kind() == ErrorKind::NotFound && !is_named => Ok(Value::Null),
         Err(error) => Err(error.to_string()),
     }
