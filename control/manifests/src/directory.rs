@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use sampan_resources::Lease;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +58,7 @@ pub struct DirectorySync {
     done: Stamps,
     /// The errors that were logged already: each is logged once.
     logged: BTreeSet<String>,
+    failures: watch::Sender<BTreeSet<PathBuf>>,
 }
 
 impl DirectorySync {
@@ -68,7 +70,13 @@ impl DirectorySync {
             applier: Applier::new(client, "sampan-manifests"),
             done: Stamps::new(),
             logged: BTreeSet::new(),
+            failures: watch::Sender::default(),
         }
+    }
+
+    /// Follows the files that could not be applied at the last try, or the directory if that cannot be read.
+    pub fn failures(&self) -> watch::Receiver<BTreeSet<PathBuf>> {
+        self.failures.subscribe()
     }
 
     /// Watches the directory until `shutdown`.
@@ -81,6 +89,8 @@ impl DirectorySync {
                 // An unreadable directory is not an empty one: no object is deleted.
                 Err(error) => {
                     self.log_error(format!("{} cannot be read: {error}", self.path.display()));
+                    self.failures.send_replace(BTreeSet::from([self.path.clone()]));
+                    seen = None;
                     if tokio::time::timeout(POLL_INTERVAL, shutdown.cancelled()).await.is_ok() {
                         return;
                     }
@@ -143,6 +153,7 @@ impl DirectorySync {
                 }
             }
         }
+        self.failures.send_replace(failed.clone());
         match Box::pin(self.inventory.prune(&self.applier, &wanted, &BTreeSet::new(), DataDeletion::Delete))
             .await
         {

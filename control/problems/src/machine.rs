@@ -12,6 +12,8 @@ pub enum Trouble {
     Disconnected,
     /// A workload for which it stands in lacks pods.
     PodsMissing,
+    /// A file in a server's directory of manifests cannot be applied.
+    ManifestNotApplied,
     /// A file is damaged, and cannot be repaired.
     DataDamaged,
     /// A file was damaged, and is repaired.

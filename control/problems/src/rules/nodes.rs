@@ -33,6 +33,7 @@ fn judge(condition: &str) -> (Severity, &'static str) {
         "NotServing" => (NotReady, "if this lasts, the service's log has the cause"),
         "Disconnected" => (NotReady, "check the link and the servers; the pods run on meanwhile"),
         "PodsMissing" => (NotReady, "the workload's events and the service's log have the cause"),
+        "ManifestNotApplied" => (NotReady, "correct the file; the service's log has its errors"),
         "DataDamaged" => (Failed, "do what the message says, and consider replacing the card or disk"),
         "ReadonlyFilesystem" => {
             (Failed, "check the file system or replace the disk, and restart the machine")

@@ -140,7 +140,9 @@ fn code_of(problem: &Problem, machine: &str, args: &HealthArgs) -> u8 {
     if !problem.fails(machine) {
         return if args.strict { HAS_PROBLEMS } else { HEALTHY };
     }
-    let (code, is_excused) = if problem.object.kind != Machine::KIND || is(Trouble::PodsMissing) {
+    let is_of_application =
+        problem.object.kind != Machine::KIND || is(Trouble::PodsMissing) || is(Trouble::ManifestNotApplied);
+    let (code, is_excused) = if is_of_application {
         (PODS_NOT_READY, args.ignore_pods)
     } else {
         (

@@ -447,6 +447,9 @@ async fn the_folder_of_manifests_is_followed_also_while_the_server_is_off() {
     wait_for(&cluster, "three", None).await;
     wait_for(&cluster, "one", Some("22")).await;
     assert!(cluster.errors().contains("maps.yaml: not YAML"), "{}", cluster.errors());
+    let request = http::Request::get("/sampan/v1/problems").body(Vec::new()).unwrap();
+    let problems = cluster.client().await.request_text(request).await.unwrap();
+    assert!(problems.contains("maps.yaml cannot be applied"), "{problems}");
 
     cluster.stop();
     fs::remove_file(folder.join("maps.yaml")).unwrap();

@@ -1,7 +1,8 @@
 //! The parts of a server or an agent whose health counts.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
@@ -55,6 +56,7 @@ pub(super) struct Parts {
     pub(super) server: Weak<Server>,
     pub(super) pod_cidrs: Option<Weak<WarningSource>>,
     pub(super) admin_access: Option<Weak<WarningSource>>,
+    pub(super) failed_manifests: Option<watch::Receiver<BTreeSet<PathBuf>>>,
 }
 
 impl Health {
@@ -78,6 +80,11 @@ impl Health {
     /// Lets an agent report whether it is connected to a server.
     pub fn set_link(&self, link: watch::Receiver<LinkState>) {
         self.0.lock().link = Some(link);
+    }
+
+    /// Lets a server report the files in its directory of manifests that it cannot apply.
+    pub fn set_failed_manifests(&self, files: watch::Receiver<BTreeSet<PathBuf>>) {
+        self.0.lock().failed_manifests = Some(files);
     }
 
     /// Lets the node report its pods, and has the watchdog probe its kubelet.

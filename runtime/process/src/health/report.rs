@@ -120,7 +120,11 @@ impl Reporter {
 
     /// Adds the own machine with what its server knows, and the other servers.
     async fn add_machines(&self, inspection: &mut Inspection, mut own: Machine, status: &Status) {
-        let Parts { store, server, pod_cidrs, .. } = self.health.parts();
+        let Parts { store, server, pod_cidrs, failed_manifests, .. } = self.health.parts();
+        // The errors may quote a Secret, and more users may read this list than the log.
+        for file in failed_manifests.iter().flat_map(|files| files.borrow().clone()) {
+            own.report(Trouble::ManifestNotApplied, &format!("{} cannot be applied", file.display()));
+        }
         if let Some(warning) = server.upgrade().and_then(|server| server.api.quota_warning()) {
             own.report(Trouble::DatabaseNearQuota, &warning);
         }

@@ -33,7 +33,7 @@ use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
 use sampan_manifests::DirectorySync;
 use sampan_process::components::Components;
-use sampan_process::health::Reporter;
+use sampan_process::health::{Health, Reporter};
 use sampan_process::leading::while_leading;
 use sampan_process::running::RunningServices;
 
@@ -116,7 +116,7 @@ impl ControlPlane {
         let service = setup.cidrs.service_cidr.at(1).next().unwrap_or(IpAddr::from([0; 4]));
         let service = api_service::of(&setup.store, service, advertised);
         start_leader_tasks(components, settings, &api, setup, service, &leading);
-        manifests(components, settings, &api);
+        manifests(components, settings, &api, &process.health);
         sampan_process::diagnosis::start_events(components, &api, &leading);
         super::releases::start(components, &settings.node, &process.meter, &api, leading.clone());
         super::plans::start(
@@ -177,9 +177,10 @@ fn start_machine_tasks(
 }
 
 /// Applies the manifests in this server's directory.
-fn manifests(components: &mut Components, settings: &Settings, api: &ApiServer) {
+fn manifests(components: &mut Components, settings: &Settings, api: &ApiServer, health: &Health) {
     let client = kube::Client::new(api.service(UserInfo::admin("sampan:manifests")), "default");
     let folder = DirectorySync::new(&settings.node.data_dir, &settings.node.name, client);
+    health.set_failed_manifests(folder.failures());
     components.start("manifests", STOP_TIMEOUT, |shutdown| folder.run(shutdown));
 }
 
