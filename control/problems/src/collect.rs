@@ -85,7 +85,9 @@ pub async fn collect(client: &kube::Client, coverage: Coverage<'_>, inspection: 
         // Nobody may conclude from this that the application runs.
         let severity = if source.kind == "Release" { Severity::NotReady } else { Severity::Warning };
         inspection.report(incomplete(source.kind, severity, &why), Relation::None);
-        return knows_nodes;
+        if Instant::now() >= coverage.deadline {
+            return knows_nodes;
+        }
     }
     if coverage.kind.is_some() {
         return knows_nodes;

@@ -48,6 +48,10 @@ pub struct Inspection {
     found: Vec<(Problem, Relation)>,
     /// How many problems each kind of object has, with those that are not kept.
     counts: BTreeMap<String, usize>,
+    /// The same for the problems of what seems to be offline. Most of them are dropped, so they must not displace others.
+    offline_counts: BTreeMap<String, usize>,
+    /// Whether each site has a node that is online, as far as the nodes have been added.
+    pub(crate) is_site_online: BTreeMap<String, bool>,
     deadline: Option<Timestamp>,
     pub(crate) nodes: BTreeMap<String, NodeFacts>,
     /// The site of each namespace that has one.
@@ -72,6 +76,8 @@ impl Inspection {
             now,
             found: Vec::new(),
             counts: BTreeMap::new(),
+            offline_counts: BTreeMap::new(),
+            is_site_online: BTreeMap::new(),
             deadline: None,
             nodes: BTreeMap::new(),
             sites: BTreeMap::new(),
@@ -155,7 +161,10 @@ impl Inspection {
     }
 
     pub(crate) fn report(&mut self, mut problem: Problem, relation: Relation) {
-        let count = self.counts.entry(problem.object.kind.clone()).or_default();
+        let is_offline =
+            matches!(relation, Relation::Runs | Relation::Workload) && self.seems_offline(&problem);
+        let counts = if is_offline { &mut self.offline_counts } else { &mut self.counts };
+        let count = counts.entry(problem.object.kind.clone()).or_default();
         *count += 1;
         // The process's own objects decide on its health, and are few.
         if *count > MAX_PER_KIND && self.own.as_ref() != Some(&problem.node) {
@@ -181,6 +190,12 @@ impl Inspection {
 
     pub(crate) fn is_offline(&self, node: &str) -> bool {
         self.nodes.get(node).is_some_and(|node| !node.is_online)
+    }
+
+    /// Whether the node or the site of a problem is offline, by the objects so far.
+    fn seems_offline(&self, problem: &Problem) -> bool {
+        let site = self.sites.get(&problem.object.namespace);
+        self.is_offline(&problem.node) || site.and_then(|site| self.is_site_online.get(site)) == Some(&false)
     }
 
     fn has_named_pod(&self, workload: &ObjectName) -> bool {

@@ -232,6 +232,16 @@ fn a_flood_of_problems_is_cut_and_says_so() {
 }
 
 #[test]
+fn the_pods_of_an_offline_node_do_not_displace_those_of_others() {
+    let mut objects =
+        vec![node("a", "graz", &[("Ready", "Unknown")]), node("b", "oslo", &[("Ready", "True")])];
+    objects.extend((0..1500).map(|number| pod(&number.to_string(), "Pending", &[])));
+    objects.push(object("Pod", "last", json!({"nodeName": "b"}), json!({"phase": "Pending"})));
+    let names = Vec::from_iter(problems(&objects, now()).into_iter().map(|problem| problem.object.name));
+    assert_eq!(names, ["a", "last"]);
+}
+
+#[test]
 fn a_node_port_conflicts_only_where_two_services_meet() {
     let service = |namespace: &str| {
         let mut service = object(

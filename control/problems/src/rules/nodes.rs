@@ -76,6 +76,9 @@ pub(crate) fn node(inspection: &mut Inspection, node: &Value) {
         is_autonomous: autonomy.is_some_and(|autonomy| autonomy != Autonomy::For(Duration::ZERO)),
         since: transition(ready),
     };
+    if let Some(site) = &facts.site {
+        *inspection.is_site_online.entry(site.clone()).or_default() |= facts.is_online;
+    }
     inspection.nodes.insert(name.name.clone(), facts);
 
     let on_node = |problem| Problem { node: name.name.clone(), ..problem };
