@@ -215,7 +215,7 @@ impl Guard {
                     watched.next_question = now + watched.questions.next_delay();
                     self.stand_in.doubt_server();
                 }
-                verdict.filter(|_| is_alone)
+                if is_alone { verdict } else { None }
             }
         };
         let goes_back = next.is_some();

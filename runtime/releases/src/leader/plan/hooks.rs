@@ -76,7 +76,8 @@ fn run_of(turn: &Turn<'_>, next: &Update, progress: &Hooks, target: &Target) -> 
         HookEvent::PreInstall | HookEvent::PreUpgrade => ("before", Direction::Forward),
         _ => ("after", Direction::Forward),
     };
-    let copy = turn.at.status.copy_covering(next, target).filter(|_| direction == Direction::Forward);
+    let copy =
+        if direction == Direction::Forward { turn.at.status.copy_covering(next, target) } else { None };
     // A site that is ahead continues an update whose number only its nodes know. The lowest one matches any of their records.
     let is_catching_up = turn.at.status.ahead.is_some() && turn.at.status.fallback().is_none();
     let serial = if is_catching_up { 0 } else { turn.runs().serial };

@@ -214,7 +214,8 @@ pub(super) fn treat(turn: &mut Turn<'_>, next: &Update, version: &Version, occas
             (Treatment::Keep, _) => turn.ensure(Effect::ChangeJob(version.clone(), job.position))?,
             (Treatment::Create, Some(record)) if !record.is_found() => {
                 // A suspended Job may be resumed at any time, long after the copy.
-                let copy = turn.at.status.copy_covering(next, &job.target).filter(|_| !job.is_suspended);
+                let copy =
+                    if job.is_suspended { None } else { turn.at.status.copy_covering(next, &job.target) };
                 let run = Run { due: Some(next.since), copy, ..record.run(&series(turn)) };
                 turn.ensure(Effect::CreateJob(version.clone(), job.position, run))?;
             }

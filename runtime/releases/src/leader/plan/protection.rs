@@ -118,7 +118,10 @@ fn newcomers<'a>(
     for (position, (object, target)) in version.objects.iter().zip(turn.targets(version)?).enumerate() {
         let job = jobs.iter().find(|job| job.position == position && jobs::is_requested(&switch.runs, job));
         let is_new = if is_job(object) { job.is_some() } else { changed.get(position) != Some(&false) };
-        if let Some(target) = target.as_ref().filter(|_| is_new && has_pods(object)) {
+        if is_new
+            && has_pods(object)
+            && let Some(target) = target
+        {
             let is_run = job.is_some_and(|job| !job.is_suspended);
             found.push(Newcomer { target: target.clone(), reach: Reach::of(object, &release), is_run });
         }

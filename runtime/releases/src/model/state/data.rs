@@ -95,7 +95,8 @@ impl Status {
         why: &str,
         now: Timestamp,
     ) -> Vec<PendingEvent> {
-        if let Some(interruptions) = self.interruptions_of(update).filter(|_| update.undo == Undo::Withdrawn)
+        if update.undo == Undo::Withdrawn
+            && let Some(interruptions) = self.interruptions_of(update)
         {
             // Another try would run its hooks and Jobs on what they have half done.
             self.bar(&update.revision, &interruptions.message.clone(), now);

@@ -131,7 +131,7 @@ impl Status {
             // Whoever applies the running bundle again wants its objects applied anew.
             self.next.take_if(|next| matches!(next.stage, Stage::Trial(_)));
         }
-        if let Some(rollout) = self.rollout.as_mut().filter(|_| is_running) {
+        if is_running && let Some(rollout) = &mut self.rollout {
             rollout.repairs += 1;
         }
         self.interruptions = None;
