@@ -12,6 +12,10 @@ use super::release::{SITE_KIND, releases, resource, site_releases};
 use crate::model::state::{ClaimDirectory, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A leader takes up a request within this time, unless the site is offline or claims are being copied.
+const USUAL_DELAY: Duration = Duration::from_secs(10);
+const DELAYED: &str =
+    "The rollback has not begun yet, as when a site is offline. It stays requested if you stop waiting.";
 
 /// Why a request about a Release is not carried out.
 #[derive(Debug, thiserror::Error)]
@@ -130,6 +134,7 @@ pub async fn roll_back(
         format!("Rolling back version {} to version {restored}.", from.bundle.version)
     });
 
+    let asked = tokio::time::Instant::now();
     let mut last = String::new();
     let status = loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -138,9 +143,14 @@ pub async fn roll_back(
         if status.rollback_request.is_none() && next.is_none() {
             break status;
         }
-        if let Some(next) = next.filter(|next| !next.message.is_empty() && next.message != last) {
-            last.clone_from(&next.message);
-            report(&format!("{}: {last}", status.phase));
+        let state = match next {
+            _ if status.rollback_request.is_some() && asked.elapsed() >= USUAL_DELAY => DELAYED.to_owned(),
+            Some(next) if !next.message.is_empty() => format!("{}: {}", status.phase, next.message),
+            _ => continue,
+        };
+        if state != last {
+            report(&state);
+            last = state;
         }
     };
     if !status.has_failed(from) {
