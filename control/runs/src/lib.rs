@@ -13,6 +13,6 @@ mod series;
 mod table;
 
 pub use identity::{ANNOTATION, Attempt, Direction, RECORDED, Run, inputs};
-pub use records::{JobRecord, JobState, Outcome, Runs, job_name};
+pub use records::{JobRecord, JobState, Outcome, Runs, Undoing, job_name};
 pub use series::{Admission, End, History, Refusal, Series};
 pub use table::{Case, Occasion, Treatment, treatment};

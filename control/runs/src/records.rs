@@ -64,6 +64,18 @@ pub enum Outcome {
     Undone,
 }
 
+/// What a rollback of claims does to a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Undoing {
+    /// Its work is elsewhere.
+    None,
+    /// It takes its work back, so the next update runs it.
+    Assumed,
+    /// The same, but its node has put the copy back, and refuses the next run if the copy had the work already. That happens
+    /// when a restored database repeats an update.
+    KnownToNode,
+}
+
 /// What the API has under a Job's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobState {
@@ -123,7 +135,11 @@ impl JobRecord {
     /// The record of the run that follows this one, in the update with this number.
     #[must_use]
     pub fn successor(&self, serial: u64) -> Self {
-        let is_unknown = self.outcome == Outcome::Open && !self.is_found();
+        let is_unknown = match self.outcome {
+            Outcome::Open => !self.is_found(),
+            Outcome::Undone => self.resumes.is_some(),
+            Outcome::Succeeded | Outcome::Failed => false,
+        };
         if is_unknown { self.retry(serial) } else { Self::new(self.job.clone(), self.inputs.clone(), serial) }
     }
 
@@ -265,11 +281,14 @@ impl Runs {
         self.jobs.insert(0, record);
     }
 
-    /// Records that the work which has ended since the switch of the update with this number is taken back, unless it
-    /// `is_elsewhere`.
-    pub fn undo_since(&mut self, serial: u64, is_elsewhere: &dyn Fn(&JobRecord) -> bool) {
-        let is_undone = |record: &&mut JobRecord| record.ended >= Some(serial) && !is_elsewhere(record);
-        for record in self.jobs.iter_mut().filter(is_undone) {
+    /// Records what a rollback has done to the work which has ended since the switch of the update with this number.
+    pub fn undo_since(&mut self, serial: u64, undoing: &dyn Fn(&JobRecord) -> Undoing) {
+        for record in self.jobs.iter_mut().filter(|record| record.ended >= Some(serial)) {
+            record.resumes = match undoing(record) {
+                Undoing::None => continue,
+                Undoing::Assumed => None,
+                Undoing::KnownToNode => Some(record.resumes.unwrap_or(record.serial)),
+            };
             record.outcome = Outcome::Undone;
         }
     }

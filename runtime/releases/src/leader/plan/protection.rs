@@ -151,6 +151,7 @@ fn writer(newcomer: &Newcomer<'_>, copied: &[&Claim<'_>]) -> Writer {
         target: newcomer.target.clone(),
         claims: BTreeSet::new(),
         is_remote: false,
+        is_suspended: !newcomer.is_run && newcomer.target.is("batch", "Job"),
         access: Access::None,
     };
     for claim in copied {

@@ -72,6 +72,18 @@ fn a_rollback_by_hand_and_a_downgrade_put_back_the_data_and_only_the_first_bars_
 }
 
 #[test]
+fn a_migration_that_a_restored_server_has_copied_with_the_data_is_not_repeated_after_a_rollback() {
+    let mut simulation = running(Setup::default(), &Edition::new(1));
+    simulation.befall(Incident::Backup);
+    simulation.offer(&Edition::new(2).with(Defect::Web));
+    assert!(simulation.run_until(100, &|simulation, _| simulation.node.data.has("migrate to 2")));
+    simulation.befall(Incident::Restore(0));
+    assert_eq!(outcome(&simulation.settle()), ("RolledBack", "1.0.0"));
+    assert_eq!(outcome(&simulation.install(&Edition { number: 3, ..Edition::new(2) })), ("Ready", "3.0.0"));
+    assert_eq!(simulation.starts("migrate to 2"), 1);
+}
+
+#[test]
 fn a_drain_during_the_probation_takes_neither_the_version_nor_its_data() {
     let mut simulation = on_probation(Setup::default());
     simulation.befall(Incident::Drain(90));

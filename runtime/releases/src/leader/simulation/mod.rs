@@ -33,7 +33,9 @@ use self::node::{Data, Node};
 use self::seeded::Fate;
 use super::plan::{Action, Concern, Fault, FaultKind, Memory, Plan, Seen, Situation, apply_all, plan};
 use crate::model::spec::Spec;
-use crate::model::state::{Assignment, Desired, PendingEvent, Permission, Revision, Status};
+use crate::model::state::{
+    Assignment, Desired, PendingEvent, Permission, Revision, Stage, Status, Update, elapsed,
+};
 
 /// The time that an action takes.
 const ACTION_TIME: Duration = Duration::from_millis(20);
@@ -256,6 +258,12 @@ impl Simulation {
                 return Ok(());
             }
             Incident::RollBack => {
+                // No status tells yet whether the objects that are just being applied have started.
+                let is_applying = |next: Update| {
+                    !matches!(next.stage, Stage::Trial(_))
+                        || elapsed(next.since, self.now()) < Duration::from_secs(2)
+                };
+                self.node.is_in_doubt |= self.status().next.is_some_and(is_applying);
                 self.write(&|status, _| {
                     status.rollback_request =
                         status.revocable().map(|(revision, _)| revision.bundle.digest.clone());

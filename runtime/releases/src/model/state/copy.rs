@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use sampan_manifests::Target;
+use sampan_runs::Undoing;
 use serde::{Deserialize, Serialize};
 
 /// The copy of a release's claims from before an update.
@@ -42,6 +43,8 @@ pub(crate) struct Writer {
     pub(crate) claims: BTreeSet<String>,
     /// Whether it reaches one of them without a mount, as through a database server.
     pub(crate) is_remote: bool,
+    /// Whether it is a Job that a user may resume long after the copy. Its run does not name the copy to its node.
+    pub(crate) is_suspended: bool,
     pub(crate) access: Access,
 }
 
@@ -87,13 +90,20 @@ impl DataCopy {
         self.writers.as_ref().is_none_or(|writers| writers.iter().any(is_meant))
     }
 
-    /// Whether the rollback takes back the work of a Job of its update, which has this name in the records of runs.
-    pub(super) fn undoes(&self, job: &str) -> bool {
-        // Nobody knows where the work of a Job without claims is, unless all of them go back.
+    /// What the rollback does to the work of a Job of its update, which has this name in the records of runs.
+    pub(super) fn undoing(&self, job: &str) -> Undoing {
+        let Some(writers) = &self.writers else { return Undoing::Assumed };
+        let is_it = |writer: &&Writer| {
+            let Target { namespace, name, .. } = &writer.target;
+            writer.target.is("batch", "Job")
+                && namespace.as_deref().zip(Some(name.as_str())) == job.split_once('/')
+        };
+        let Some(writer) = writers.iter().find(is_it) else { return Undoing::None };
         let is_whole = self.used_claims().count() == self.claims.len();
-        self.has_writer(&|Writer { target, claims, .. }| {
-            let name = target.namespace.as_deref().zip(Some(target.name.as_str()));
-            name == job.split_once('/') && (is_whole || !claims.is_empty())
-        })
+        if writer.claims.is_empty() {
+            // Nobody knows where its work is, unless all claims go back.
+            return if is_whole { Undoing::Assumed } else { Undoing::None };
+        }
+        if writer.is_remote || writer.is_suspended { Undoing::Assumed } else { Undoing::KnownToNode }
     }
 }

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use sampan_api::phases::ReleaseReason;
 use sampan_manifests::Target;
-use sampan_runs::JobRecord;
+use sampan_runs::{JobRecord, Undoing};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, ClaimDirectory, DataCopy, PendingEvent, Revision, Status, Undo, Update};
@@ -114,9 +114,11 @@ impl Status {
     /// Records that the rollback of an update has put back a copy, which lacks the work of the Jobs since.
     pub(crate) fn undo_runs(&mut self, update: &Update) {
         let Some(copy) = self.copy_of(update).cloned() else { return };
-        let is_elsewhere = |record: &JobRecord| record.serial >= copy.serial && !copy.undoes(&record.job);
+        let undoing = |record: &JobRecord| {
+            if record.serial < copy.serial { Undoing::Assumed } else { copy.undoing(&record.job) }
+        };
         if let Some(runs) = &mut self.runs {
-            runs.undo_since(copy.serial.max(1), &is_elsewhere);
+            runs.undo_since(copy.serial.max(1), &undoing);
         }
     }
 
