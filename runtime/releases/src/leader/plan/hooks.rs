@@ -10,12 +10,13 @@ use sampan_readiness::{Readiness, readiness};
 use sampan_runs::{Case, Direction, JobState, Occasion, Outcome, Run, Treatment, treatment};
 use serde_json::Value;
 
-use super::action::{Effect, Query, Version};
+use super::action::{Effect, Heard, Query, Version};
 use super::hook_order::in_order;
 use super::turn::{Flow, Turn, attempt, failed};
 use super::{guard, interruptions, jobs, trial};
+use crate::model::calls::guard::Progress;
 use crate::model::health::{Culprit, Sample};
-use crate::model::state::{Hooks, Report, Stage, Update};
+use crate::model::state::{Hooks, Report, Stage, Step, Update};
 use crate::model::workloads::{is, text};
 
 /// The annotation of a hook's object with the [`Hooks::id`] for which it was created.
@@ -152,6 +153,13 @@ pub(super) fn run(turn: &mut Turn<'_>, next: &Update, progress: &Hooks, version:
         }
         Err(report) => report,
     };
+    // A node that has gone back alone starts no hook of the update.
+    if matches!(report, Report::Failed(_))
+        && next.step() <= Step::Verifying
+        && let Heard::WentBack(why) = guard::ask(turn, &next.revision, Progress::Switching)?
+    {
+        return Ok(guard::verdict(why));
+    }
     let event = progress.event;
     Ok(match report {
         Report::Done => Report::Hooks(Hooks { done: progress.done + 1, ..progress.clone() }),
