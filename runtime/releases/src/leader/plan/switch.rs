@@ -7,7 +7,7 @@ use std::time::Duration;
 use sampan_api::phases::ReleaseReason;
 use sampan_kinds::window::Window;
 use sampan_manifests::Target;
-use sampan_runs::Runs;
+use sampan_runs::{Outcome, Runs};
 
 use super::action::{Found, Query, Version};
 use super::change::Change;
@@ -72,10 +72,31 @@ pub(super) fn wait(turn: &mut Turn<'_>, next: &Update) -> Flow<Report> {
 
     let mut switch = prepare(turn, &version, &previous, &changed)?;
     protection::prepare(turn, next, [&version, &previous], &changed, &mut switch)?;
+    if switch.copy.is_some() {
+        await_earlier_runs(turn, &version, &switch.runs)?;
+    }
     if status.fallback().is_some() {
         guard::arm(turn, &version, &previous, &switch)?;
     }
     Ok(Report::Cleared(Box::new(switch)))
+}
+
+/// Gives the Jobs of an earlier update a moment to end. Nobody could tell whether the copy has their work.
+fn await_earlier_runs(turn: &Turn<'_>, version: &Version, runs: &Runs) -> Flow<()> {
+    if turn.age() >= RECOVERY_WAIT.min(turn.at.spec.ready_timeout()) {
+        return Ok(());
+    }
+    let is_running = |job: &&jobs::Job| {
+        let record = runs.find(&jobs::name_of(&job.target), &job.inputs);
+        !job.is_suspended && record.is_some_and(|it| it.outcome == Outcome::Open && it.serial < runs.serial)
+    };
+    match jobs::of(turn, version).iter().find(is_running) {
+        Some(job) => pending(format!(
+            "{} still runs, and gets a moment to end before the claims are copied",
+            job.target
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Waits while a node admits no pods, if the switch would end working ones there and start no others. A release that removes
