@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use sampan_api::phases::ReleaseReason;
 use sampan_runs::Runs;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -93,7 +94,8 @@ struct Simulation {
     last_heard: u64,
     /// The second at which a drained node is uncordoned.
     drain_end: u64,
-    /// Whether a restore has made the database forget a switch. Only the newest version's success makes the data its own again.
+    /// Whether a restore has made the database forget a switch, or a rollback has said that it leaves the claim. Only
+    /// the newest version's success makes the data its own again.
     has_foreign_data: bool,
     /// Whether a restored status has not been compared with the node yet.
     is_restored: bool,
@@ -183,6 +185,7 @@ impl Simulation {
         self.database.status = serde_json::from_value(json!(status)).unwrap();
         assert_eq!(self.database.status, status, "the status is stored whole");
         for event in events {
+            self.has_foreign_data |= event.reason == ReleaseReason::ClaimNotRolledBack;
             self.note(format!("event {}: {}", event.reason, event.message));
         }
         let stage = |status: &Status| status.next.as_ref().map(|next| next.stage.clone());
@@ -472,7 +475,10 @@ impl Simulation {
             status.remarks.iter().flat_map(|it| &it.lines).any(|line| line.contains("keeps the data"));
         let is_newest = Some(edition) == self.newest.as_ref() && status.phase.as_ref() == "Ready";
         self.has_foreign_data = is_told || (self.has_foreign_data && !is_newest);
+        // A first version may be replaced before its Job has run, and come back.
+        let is_unmigrated = status.unready.is_some() && self.node.data.schema == 0;
         if self.setup.copies_claims != Some(false)
+            && !is_unmigrated
             && !self.has_foreign_data
             && !status.has_failed(current)
             && !edition.is_suspended
