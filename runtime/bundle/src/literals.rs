@@ -9,6 +9,9 @@ use serde_json::Value;
 use crate::envsubst::{assignments, escape_unless};
 use crate::variables::{SWITCH, is_disabled, switch, text};
 
+/// The variable with a site's name, which every Release with sites has.
+const SITE: &str = "SITE";
+
 /// Why it is not clear which variables an object has.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnclearVariables {
@@ -51,6 +54,8 @@ struct Walk {
     /// The names in its annotation.
     chosen: Option<BTreeSet<String>>,
     kind: String,
+    /// Whether it has containers, and none of them can get a variable [`SITE`] of its own.
+    is_site_clear: bool,
     variables: BTreeSet<String>,
     ambiguous: BTreeSet<String>,
 }
@@ -67,6 +72,8 @@ pub fn escape_literals(object: &mut Value) -> Result<(), UnclearVariables> {
     let mut walk = Walk {
         chosen: choice.map(|names| names.split(',').map(|name| name.trim().to_owned()).collect()),
         kind: text(object, "/kind").to_owned(),
+        is_site_clear: has_member(object, &|key, _| key == "containers")
+            && !has_member(object, &|key, value| key == "envFrom" || (key == "name" && value == SITE)),
         variables: BTreeSet::new(),
         ambiguous: BTreeSet::new(),
     };
@@ -135,12 +142,24 @@ impl Walk {
                 None => !is_argument && !assigned.contains(name) && field != Field::Description,
             };
             if is_variable {
-                let is_clear = self.chosen.is_some() || !may_be_script;
+                let is_clear =
+                    self.chosen.is_some() || !may_be_script || (name == SITE && self.is_site_clear);
                 let names = if is_clear { &mut self.variables } else { &mut self.ambiguous };
                 names.insert(name.to_owned());
             }
             is_variable
         })
+    }
+}
+
+/// Whether any member, at any depth, passes a test of its key and its value.
+fn has_member(value: &Value, test: &dyn Fn(&str, &Value) -> bool) -> bool {
+    match value {
+        Value::Object(members) => {
+            members.iter().any(|(key, member)| test(key, member) || has_member(member, test))
+        }
+        Value::Array(items) => items.iter().any(|item| has_member(item, test)),
+        _ => false,
     }
 }
 
@@ -225,6 +244,19 @@ mod tests {
         }
         let split = json!({"containers": [{"command": ["sh", "-c"], "args": ["${RUN:-true}"]}]});
         assert_eq!(installed(json!({"kind": "Pod", "spec": split})), Err(ambiguous(&["RUN"])));
+    }
+
+    #[test]
+    fn the_name_of_the_site_is_the_releases_unless_the_container_may_have_that_variable() {
+        let pod = |script: &str, more: &str| {
+            let container = json!({"command": ["sh", "-c", script], more: [{"name": "SITE"}]});
+            json!({"kind": "Pod", "spec": {"containers": [container]}})
+        };
+        let plain = |script: &str| json!({"kind": "Pod", "spec": {"containers": [{"command": ["sh", "-c", script]}]}});
+        assert_eq!(installed(plain("echo ${SITE}")), Ok(plain("echo graz")));
+        for source in ["env", "envFrom"] {
+            assert_eq!(installed(pod("echo ${SITE}", source)), Err(ambiguous(&["SITE"])));
+        }
     }
 
     #[test]
