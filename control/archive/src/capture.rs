@@ -43,7 +43,7 @@ pub type HoldWrites<'a> = &'a dyn Fn() -> io::Result<Hold>;
 pub struct Capture<'a> {
     /// The directory to read.
     pub directory: &'a Path,
-    /// Unless this is empty, it has the only names at the top that are read.
+    /// Unless this is empty, it has the only paths in the directory that are read.
     pub only: &'a [&'a str],
     /// The directory in which the spool is made and removed again, and the bytes that must stay free there. A sink on the
     /// same disk needs no spool.

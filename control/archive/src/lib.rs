@@ -17,6 +17,7 @@
 
 mod capture;
 mod contents;
+pub mod encrypted;
 pub mod frame;
 mod record;
 mod revisions;
@@ -35,4 +36,4 @@ pub use revisions::Revisions;
 pub use staging::{MIN_RESERVE, Staging, check_room, replace, supports_reflinks};
 pub use stream::{Encoder, Parser};
 pub use sync::sync_volumes;
-pub use walk::{has_entries, measure};
+pub use walk::{fingerprint, has_entries, measure};

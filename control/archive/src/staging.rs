@@ -192,6 +192,16 @@ impl Staging {
         replace(&self.complete_root()?, place, kept)
     }
 
+    /// Leaves the directory in the directory of work, where it is on the disk already, and returns its path.
+    ///
+    /// # Errors
+    /// When the copy was incomplete.
+    pub fn keep(mut self) -> io::Result<PathBuf> {
+        let root = self.complete_root()?;
+        self.contents.directory.disable_cleanup(true);
+        Ok(root)
+    }
+
     fn complete_root(&self) -> io::Result<PathBuf> {
         if self.is_complete { Ok(self.root()) } else { Err(invalid("it is truncated")) }
     }

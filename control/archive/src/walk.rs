@@ -8,6 +8,7 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
+use sampan_util::{bounded, hex};
 use sha2::{Digest as _, Sha256};
 
 use crate::record::{ContentId, Entry, Kind, Size};
@@ -106,7 +107,7 @@ fn unless_replaced<T>(result: Result<T, Errno>, name: &CStr) -> io::Result<Optio
 
 pub(crate) type Visit<'a> = &'a mut dyn FnMut(&Found<'_>) -> io::Result<()>;
 
-/// Visits a directory and what is below it, depth first. Unless `only` is empty, it has the names to visit at the top.
+/// Visits a directory and what is below it, depth first. Unless `only` is empty, it has the relative paths to visit.
 pub(crate) fn walk(root: &Path, only: &[&str], visit: Visit<'_>) -> io::Result<()> {
     let directory = rustix::fs::open(root, DIRECTORY, Mode::empty())?;
     let stat = rustix::fs::fstat(&directory)?;
@@ -114,11 +115,14 @@ pub(crate) fn walk(root: &Path, only: &[&str], visit: Visit<'_>) -> io::Result<(
     walk_below(&directory, 1, only, visit)
 }
 
-fn walk_below(directory: &OwnedFd, depth: usize, only: &[&str], visit: Visit<'_>) -> io::Result<()> {
+fn walk_below<'a>(directory: &OwnedFd, depth: usize, only: &[&'a str], visit: Visit<'_>) -> io::Result<()> {
     for entry in Dir::read_from(directory)? {
         let entry = entry?;
         let name = entry.file_name();
-        let is_wanted = only.is_empty() || only.iter().any(|wanted| wanted.as_bytes() == name.to_bytes());
+        let below = |path: &&'a str| path.strip_prefix(name.to_str().ok()?)?.strip_prefix('/');
+        let only_below: Vec<&str> = only.iter().filter_map(below).collect();
+        let is_named = only.iter().any(|path| path.as_bytes() == name.to_bytes());
+        let is_wanted = only.is_empty() || is_named || !only_below.is_empty();
         if name == c"." || name == c".." || !is_wanted {
             continue;
         }
@@ -133,11 +137,42 @@ fn walk_below(directory: &OwnedFd, depth: usize, only: &[&str], visit: Visit<'_>
         if found.file_type() == FileType::Directory {
             let child = rustix::fs::openat(directory, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
             if let Some(child) = unless_replaced(child, name)? {
-                walk_below(&child, depth + 1, &[], visit)?;
+                walk_below(&child, depth + 1, &only_below, visit)?;
             }
         }
     }
     Ok(())
+}
+
+/// A hash of the paths `only` in a directory, which changes with their names and contents. A file of more than 1 MiB counts
+/// only by its length.
+///
+/// # Errors
+/// Those of the file system.
+pub fn fingerprint(directory: &Path, only: &[&str]) -> io::Result<String> {
+    const MAX_READ: u64 = 1 << 20;
+    let mut path = Vec::new();
+    let mut hashes = Vec::new();
+    walk(directory, only, &mut |found| {
+        path.truncate(found.depth);
+        path.push(found.name.to_bytes_with_nul().to_vec());
+        let mut hash = Sha256::new_with_prefix(path.concat());
+        match found.file_type() {
+            FileType::RegularFile if found.length() > MAX_READ => hash.update(found.length().to_le_bytes()),
+            FileType::RegularFile => {
+                if let Some(file) = found.open()? {
+                    hash.update(bounded::read_to_end(file, MAX_READ)?);
+                }
+            }
+            FileType::Symlink => hash.update(found.target()?.unwrap_or_default()),
+            _ => {}
+        }
+        hashes.push(hash.finalize().to_vec());
+        Ok(())
+    })?;
+    // A directory lists its entries in any order.
+    hashes.sort_unstable();
+    Ok(hex::encode(&Sha256::digest(hashes.concat())))
 }
 
 /// What a directory takes now.
