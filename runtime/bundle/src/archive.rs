@@ -46,13 +46,18 @@ pub fn write(
         contents.files.insert(path, Entry { size, digest });
     }
     let signed = Signed::sign(contents, key)?;
-    pack(directory, &signed, to)?;
+    pack(directory, &signed, &signed.contents, to)?;
     Ok(signed.contents)
 }
 
-/// Writes the archive of a signed table, whose files are in a directory.
-pub(crate) fn pack(directory: &Path, signed: &Signed, to: &mut dyn Write) -> Result<(), BundleError> {
-    let Signed { contents, list, signature } = signed;
+/// Writes an archive with a signed table, and with the files of `contents` from a directory.
+pub(crate) fn pack(
+    directory: &Path,
+    signed: &Signed,
+    contents: &Contents,
+    to: &mut dyn Write,
+) -> Result<(), BundleError> {
+    let Signed { list, signature, .. } = signed;
     let mut archive = Builder::new(to);
     append(&mut archive, LIST, list.len() as u64, &mut list.as_slice())?;
     append(&mut archive, SIGNATURE, signature.len() as u64, &mut signature.as_slice())?;
@@ -94,7 +99,7 @@ pub fn read(from: &mut dyn Read, keys: &[PublicKey]) -> Result<Contents, BundleE
     let mut entries = archive.entries()?;
     let (list, signature) = head(&mut entries)?;
     let contents = Signed::verify(list, signature, keys)?.contents;
-    files(entries, &contents, &mut |_| None)?;
+    require_all(&contents, &files(entries, &contents, &mut |_, _| None)?)?;
     Ok(contents)
 }
 
@@ -142,11 +147,11 @@ pub(crate) fn offsets(signed: &Signed) -> BTreeMap<String, u64> {
 }
 
 /// Checks the entries after the head, writes each to the file that `place` names, if any, and returns their positions.
-/// Callers must not use these files before this returns without an error.
+/// Callers must not use these files before this returns without an error. It does not [require all](require_all).
 pub(crate) fn files(
     entries: TarEntries<'_, &mut dyn Read>,
     contents: &Contents,
-    place: &mut dyn FnMut(&Entry) -> Option<PathBuf>,
+    place: &mut dyn FnMut(&str, &Entry) -> Option<PathBuf>,
 ) -> Result<BTreeMap<String, u64>, BundleError> {
     let mut offsets = BTreeMap::new();
     for entry in entries {
@@ -161,15 +166,20 @@ pub(crate) fn files(
             return Err(BundleError::Changed(path));
         };
         let mut to =
-            HashingWriter { hash: Sha256::new(), file: place(wanted).map(File::create).transpose()? };
+            HashingWriter { hash: Sha256::new(), file: place(&path, wanted).map(File::create).transpose()? };
         let size = io::copy(&mut (&mut entry).take(wanted.size.saturating_add(1)), &mut to)?;
         let hash: [u8; 32] = to.hash.finalize().into();
         if size != wanted.size || hash != *wanted.digest.bytes() {
             return Err(BundleError::Changed(path));
         }
     }
+    Ok(offsets)
+}
+
+/// Fails unless an archive with files at these positions has had all files of `contents`.
+pub(crate) fn require_all(contents: &Contents, offsets: &BTreeMap<String, u64>) -> Result<(), BundleError> {
     match contents.files.keys().find(|path| !offsets.contains_key(*path)) {
-        None => Ok(offsets),
+        None => Ok(()),
         Some(missing) => Err(BundleError::Changed(missing.clone())),
     }
 }
@@ -224,7 +234,7 @@ mod tests {
         let mut entries = archive.entries().unwrap();
         let (list, signature) = head(&mut entries).unwrap();
         let signed = Signed::verify(list, signature, &public).unwrap();
-        let found = files(entries, &signed.contents, &mut |_| None).unwrap();
+        let found = files(entries, &signed.contents, &mut |_, _| None).unwrap();
         assert_eq!(found, offsets(&signed));
         assert_eq!(head_size(&bytes).unwrap() + BLOCK, found["a"]);
     }

@@ -127,6 +127,13 @@ impl Contents {
         self.files.values().fold(0, |sum, entry| sum.saturating_add(entry.size))
     }
 
+    /// The same table with only the files that hold no Secrets.
+    pub(crate) fn without_manifests(&self) -> Self {
+        let mut rest = self.clone();
+        rest.files.remove(MANIFESTS);
+        rest
+    }
+
     /// Whether replacing the other bundle by this one would go back.
     #[must_use]
     pub fn is_older_than(&self, other: &Self) -> bool {

@@ -302,7 +302,8 @@ fn scan(file: &Path) -> Result<(Signed, BTreeMap<String, u64>), BundleError> {
     let mut entries = tar.entries()?;
     let (list, signature) = archive::head(&mut entries)?;
     let contents = Contents::parse(&list)?;
-    let offsets = archive::files(entries, &contents, &mut |_| None)?;
+    let offsets = archive::files(entries, &contents, &mut |_, _| None)?;
+    archive::require_all(&contents, &offsets)?;
     Ok((Signed { contents, list, signature }, offsets))
 }
 

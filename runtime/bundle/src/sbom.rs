@@ -88,7 +88,7 @@ pub fn read_sbom(
     let (list, signature) = archive::head(&mut entries)?;
     let contents = Signed::verify(list, signature, keys)?.contents;
     let Some(path) = contents.sboms.get(image) else {
-        archive::files(entries, &contents, &mut |_| None)?;
+        archive::require_all(&contents, &archive::files(entries, &contents, &mut |_, _| None)?)?;
         return Ok(None);
     };
     let Some(wanted) = contents.files.get(path) else {
@@ -98,8 +98,8 @@ pub fn read_sbom(
         return Err(BundleError::Format(FormatError::TooLarge(path.clone())));
     }
     let copy = tempfile::NamedTempFile::new()?;
-    let mut place = |entry: &Entry| (entry == wanted).then(|| copy.path().to_owned());
-    archive::files(entries, &contents, &mut place)?;
+    let mut place = |_: &str, entry: &Entry| (entry == wanted).then(|| copy.path().to_owned());
+    archive::require_all(&contents, &archive::files(entries, &contents, &mut place)?)?;
     Ok(Some(bounded::read_file(copy.path(), MAX_SBOM)?))
 }
 

@@ -4,10 +4,14 @@
 //! blobs/<hex>        the files of all bundles; `<hex>.part` is being downloaded
 //! parts/<hex>        what a broken download has fetched of a file
 //! pending/<hex>      for each name, the table of contents of an unfinished download
-//! bundles/<hex>/…    a complete bundle: its table, its signature, and hard links to its files
+//! bundles/<hex>/…    a complete bundle: its table, its signature, its encrypted manifests, and hard links to its other files
+//! key                the key of the manifests
 //! tmp/…              changes under way
 //! lock, fetch.lock
 //! ```
+//!
+//! Manifests may have Secrets. So they are encrypted, and stay on the machine that has received the bundle: a copy on another
+//! server or in a backup lacks them. A Release reads them once, and then has them in the database.
 //!
 //! A bundle appears by one rename and disappears with its table, so after a crash it is whole or absent. Several processes may use a
 //! store. Everything but [`Store::fetch`] and [`Store::copy`] blocks.
@@ -19,7 +23,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use sampan_archive::encrypted::{self, Key};
 use sampan_images::{Digest, Library, durable};
+use sampan_util::file::{AtomicFile, Durability, Mode};
 use sampan_util::{bounded, kept};
 use serde_json::Value;
 
@@ -34,6 +40,8 @@ const PARTS: &str = "parts";
 const PENDING: &str = "pending";
 const BUNDLES: &str = "bundles";
 const TMP: &str = "tmp";
+const KEY: &str = "key";
+const ENCRYPTED_MANIFESTS: &str = "manifests.encrypted";
 /// The least free disk space that must remain, in bytes.
 const SPARE: u64 = 16 << 20;
 /// A bundle that adds at most so many bytes may use the reserve: it may be the repair for a full disk.
@@ -57,6 +65,14 @@ pub struct Bundle {
     /// Its table of contents.
     pub contents: Contents,
     directory: PathBuf,
+    key_file: PathBuf,
+}
+
+/// Whether a stream must have the manifests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Manifests {
+    Required,
+    Optional,
 }
 
 impl Store {
@@ -84,7 +100,11 @@ impl Store {
         if Digest::of(&list) != *digest {
             return Err(damaged(&path, LIST));
         }
-        Ok(Some(Bundle { digest: *digest, contents: Contents::parse(&list)?, directory }))
+        Ok(Some(self.bundle_in(directory, *digest, Contents::parse(&list)?)))
+    }
+
+    fn bundle_in(&self, directory: PathBuf, digest: Digest, contents: Contents) -> Bundle {
+        Bundle { digest, contents, directory, key_file: self.directory.join(KEY) }
     }
 
     /// All intact bundles, by name and version.
@@ -121,7 +141,7 @@ impl Store {
         admit: &mut dyn FnMut(Digest, &Contents) -> Result<(), E>,
     ) -> Result<Bundle, E> {
         let mut refusal = None;
-        let added = self.read(from, &mut |list, signature| {
+        let added = self.read(from, Manifests::Required, &mut |list, signature| {
             let signed = Signed::verify(list, signature, keys)?;
             refusal = admit(signed.digest(), &signed.contents).err();
             // The caller gets the refusal instead of this error.
@@ -132,7 +152,7 @@ impl Store {
 
     /// Adds a bundle from a backup of a store, which has verified its signature. It must have this digest.
     pub fn restore(&self, from: &mut dyn Read, digest: &Digest) -> Result<Bundle, BundleError> {
-        self.read(from, &mut |list, signature| {
+        self.read(from, Manifests::Optional, &mut |list, signature| {
             if Digest::of(&list) != *digest {
                 return Err(BundleError::Changed(LIST.to_owned()));
             }
@@ -144,6 +164,7 @@ impl Store {
     fn read(
         &self,
         from: &mut dyn Read,
+        manifests: Manifests,
         verify: &mut dyn FnMut(Vec<u8>, Vec<u8>) -> Result<Signed, BundleError>,
     ) -> Result<Bundle, BundleError> {
         let mut from = BufReader::new(from);
@@ -152,16 +173,25 @@ impl Store {
         let (list, signature) = archive::head(&mut entries)?;
         let signed = verify(list, signature)?;
         let _lock = self.lock_shared()?;
-        let missing = self.missing(&signed.contents)?;
+        let others = signed.contents.without_manifests();
+        let missing = self.missing(&others)?;
         let staging = tempfile::tempdir_in(self.directory.join(TMP))?;
         let staged = |digest: &Digest| staging.path().join(digest.hex());
+        let staged_manifests = staging.path().join(MANIFESTS);
         let mut wanted: HashSet<_> = missing.iter().map(|(_, entry)| entry.digest).collect();
-        let mut place = |entry: &Entry| wanted.remove(&entry.digest).then(|| staged(&entry.digest));
-        archive::files(entries, &signed.contents, &mut place)?;
+        let mut place = |path: &str, entry: &Entry| {
+            if path == MANIFESTS {
+                return Some(staged_manifests.clone());
+            }
+            wanted.remove(&entry.digest).then(|| staged(&entry.digest))
+        };
+        let found = archive::files(entries, &signed.contents, &mut place)?;
+        let required = if manifests == Manifests::Required { &signed.contents } else { &others };
+        archive::require_all(required, &found)?;
         for (_, entry) in &missing {
             fs::rename(staged(&entry.digest), self.blob(&entry.digest))?;
         }
-        self.assemble(&signed)
+        self.assemble(&signed, &staged_manifests)
     }
 
     /// Downloads the files of an offered bundle that the store lacks, and adds the bundle. After an error, a
@@ -184,7 +214,8 @@ impl Store {
         let (store, signed) = (self.clone(), offer.signed.clone());
         blocking(move || {
             let _locks = locks;
-            let bundle = store.assemble(&signed)?;
+            let bundle = store.assemble(&signed, &store.manifests_blob(&signed.contents))?;
+            store.remove_manifests_blob(&signed.contents)?;
             durable::remove(&store.pending(&signed.contents))?;
             Ok(bundle)
         })
@@ -211,8 +242,11 @@ impl Store {
         let (signed, missing) = blocking(move || {
             let list = bounded::read_file(&table, LONGEST_LIST)?;
             let signed = Signed { contents: Contents::parse(&list)?, list, signature: Vec::new() };
-            let missing: Vec<Digest> =
-                store.missing(&signed.contents)?.iter().map(|(_, entry)| entry.digest).collect();
+            let missing: Vec<Digest> = store
+                .missing(&signed.contents.without_manifests())?
+                .iter()
+                .map(|(_, entry)| entry.digest)
+                .collect();
             sampan_util::file::replace_concurrently(&store.pending(&signed.contents), &signed.list)?;
             Ok((signed, missing))
         })
@@ -223,7 +257,7 @@ impl Store {
         let store = self.clone();
         let assembled = blocking(move || {
             let _lock = lock;
-            let bundle = store.assemble(&signed)?;
+            let bundle = store.assemble(&signed, &store.manifests_blob(&signed.contents))?;
             durable::remove(&store.pending(&signed.contents))?;
             durable::remove(&store.blob(&bundle.digest))?;
             Ok(bundle)
@@ -242,15 +276,15 @@ impl Store {
             return Ok(false);
         }
         let mut needed: BTreeSet<String> = BTreeSet::new();
-        let mut need = |list: &Path| {
-            let contents = bounded::read_small(list).ok().and_then(|list| Contents::parse(&list).ok());
+        let table = |list: &Path| Contents::parse(&bounded::read_small(list).ok()?).ok();
+        let mut need = |contents: Option<Contents>| {
             needed.extend(contents.iter().flat_map(|one| one.files.values()).map(|entry| entry.digest.hex()));
         };
         self.clear(TMP, &mut |_, _| false)?;
         for name in durable::names(&self.directory.join(BUNDLES))? {
             let path = self.directory.join(BUNDLES).join(&name);
             if kept.iter().any(|digest| name == digest.hex().as_str()) {
-                need(&path.join(LIST));
+                need(table(&path.join(LIST)).as_ref().map(Contents::without_manifests));
             } else {
                 discard(&path)?;
             }
@@ -259,7 +293,7 @@ impl Store {
             let age = fs::metadata(path).and_then(|found| found.modified()).map(|at| at.elapsed());
             let is_recent = !matches!(age, Ok(Ok(age)) if age > PENDING_AGE);
             if is_recent {
-                need(path);
+                need(table(path));
             }
             is_recent
         })?;
@@ -267,6 +301,35 @@ impl Store {
             self.clear(directory, &mut |_, stem| needed.contains(stem))?;
         }
         Ok(true)
+    }
+
+    /// Encrypts the manifests that versions before 0.8 have stored as plain text.
+    pub fn encrypt_stored_manifests(&self) -> Result<(), BundleError> {
+        for bundle in self.list()? {
+            let plain = bundle.path(MANIFESTS);
+            if plain.exists() {
+                let _lock = self.lock_shared()?;
+                bundle.store_manifests(&plain)?;
+                // The file in the bundle's directory goes last, so that an interrupted run is repeated.
+                self.remove_manifests_blob(&bundle.contents)?;
+                durable::remove(&plain)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The place to which the manifests of a bundle are downloaded.
+    fn manifests_blob(&self, contents: &Contents) -> PathBuf {
+        let name =
+            contents.files.get(MANIFESTS).map_or_else(|| MANIFESTS.to_owned(), |entry| entry.digest.hex());
+        self.blobs().join(name)
+    }
+
+    fn remove_manifests_blob(&self, contents: &Contents) -> io::Result<()> {
+        let blob = self.manifests_blob(contents);
+        let is_other_file =
+            contents.without_manifests().files.values().any(|entry| self.blob(&entry.digest) == blob);
+        if is_other_file { Ok(()) } else { durable::remove(&blob) }
     }
 
     /// Removes the entries of a directory that `keeps` does not want; it gets each path, and the name without extension.
@@ -330,19 +393,26 @@ impl Store {
         Ok(missing)
     }
 
-    /// Creates the directory of a bundle whose files are all in the store, unless an intact one exists.
-    fn assemble(&self, signed: &Signed) -> Result<Bundle, BundleError> {
+    /// Creates the directory of a bundle whose files are all in the store, unless an intact one exists. The bundle gets the
+    /// manifests in the file `manifests`, if that exists.
+    fn assemble(&self, signed: &Signed, manifests: &Path) -> Result<Bundle, BundleError> {
         let digest = signed.digest();
         if let Ok(Some(bundle)) = self.get(&digest)
             && bundle.verify().is_ok()
         {
+            if manifests.exists() && !bundle.has_manifests() {
+                bundle.store_manifests(manifests)?;
+            }
             return Ok(bundle);
         }
         let staging = tempfile::tempdir_in(self.directory.join(TMP))?;
         let root = staging.path().join("bundle");
-        let mut directories = BTreeSet::from([self.directory.join(BLOBS)]);
+        let mut directories = BTreeSet::from([self.directory.join(BLOBS), root.clone()]);
         fs::create_dir(&root)?;
-        for (path, entry) in &signed.contents.files {
+        if manifests.exists() {
+            self.bundle_in(root.clone(), digest, signed.contents.clone()).store_manifests(manifests)?;
+        }
+        for (path, entry) in &signed.contents.without_manifests().files {
             let (blob, link) = (self.blob(&entry.digest), root.join(path));
             link.parent().map_or(Ok(()), fs::create_dir_all)?;
             directories
@@ -358,7 +428,7 @@ impl Store {
         fs::rename(&root, &directory)?;
         durable::sync_directory(&self.directory.join(BUNDLES))?;
         durable::sync_directory(&self.directory)?;
-        Ok(Bundle { digest, contents: signed.contents.clone(), directory })
+        Ok(self.bundle_in(directory, digest, signed.contents.clone()))
     }
 }
 
@@ -396,19 +466,53 @@ impl Bundle {
         self.directory.join(file)
     }
 
-    /// Checks that the disk has not changed any of its files.
+    /// Checks that the disk has not changed any of its files, other than the manifests.
     pub fn verify(&self) -> Result<(), BundleError> {
-        match self.contents.files.iter().find(|(path, entry)| !is_intact(&self.path(path), entry)) {
+        match self
+            .contents
+            .without_manifests()
+            .files
+            .iter()
+            .find(|(path, entry)| !is_intact(&self.path(path), entry))
+        {
             Some((path, _)) => Err(damaged(&self.path(path), path)),
             None => Ok(()),
         }
     }
 
-    /// Writes the bundle as a file again.
+    /// Writes the bundle without its manifests, for [`Store::restore`].
     pub fn export(&self, to: &mut dyn io::Write) -> Result<(), BundleError> {
         let (list, signature) =
             (bounded::read_small(self.path(LIST))?, bounded::read_small(self.path(SIGNATURE))?);
-        archive::pack(&self.directory, &Signed { contents: self.contents.clone(), list, signature }, to)
+        let signed = Signed { contents: self.contents.clone(), list, signature };
+        archive::pack(&self.directory, &signed, &self.contents.without_manifests(), to)
+    }
+
+    /// A reader of its manifests, which does not compare them with their digest.
+    pub fn open_manifests(&self) -> io::Result<Box<dyn Read>> {
+        // They are not encrypted yet while an upgrade from 0.7 may be rolled back.
+        if let Ok(plain) = File::open(self.path(MANIFESTS)) {
+            return Ok(Box::new(plain));
+        }
+        let file = File::open(self.path(ENCRYPTED_MANIFESTS))?;
+        Ok(Box::new(encrypted::Reader::new(&Key::read(&self.key_file)?, file)?))
+    }
+
+    /// Whether this machine has its manifests intact.
+    #[must_use]
+    pub fn has_manifests(&self) -> bool {
+        let found = self.open_manifests().and_then(|mut manifests| Digest::of_reader(&mut manifests));
+        let expected = self.contents.files.get(MANIFESTS).map(|entry| (entry.digest, entry.size));
+        found.is_ok_and(|found| Some(found) == expected)
+    }
+
+    fn store_manifests(&self, plain: &Path) -> io::Result<()> {
+        let key = Key::read_or_create(&self.key_file)?;
+        let new = AtomicFile::create_in(&self.directory, &self.path(ENCRYPTED_MANIFESTS), Mode::PRIVATE)?;
+        let mut writer = encrypted::Writer::new(&key, new.file())?;
+        io::copy(&mut File::open(plain)?, &mut writer)?;
+        writer.finish()?;
+        new.commit(Durability::Full)
     }
 
     /// Its WebAssembly images, for [`Library::copy_image_from`]. The caller must not change them.
@@ -418,10 +522,10 @@ impl Bundle {
 
     /// Its objects in the order in which they are applied, with the site's variables if it has any.
     pub fn render(&self, variables: Option<&Variables>) -> Result<Rendered, BundleError> {
-        let bytes = bounded::read_file(self.path(MANIFESTS), crate::MAX_MANIFESTS)?;
-        if self.contents.files.get(MANIFESTS).is_none_or(|entry| entry.digest != Digest::of(&bytes)) {
-            return Err(damaged(&self.path(MANIFESTS), MANIFESTS));
+        if !self.has_manifests() {
+            return Err(damaged(&self.path(ENCRYPTED_MANIFESTS), MANIFESTS));
         }
+        let bytes = bounded::read_to_end(self.open_manifests()?, crate::MAX_MANIFESTS)?;
         let mut list: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let Some(Value::Array(objects)) = list.get_mut("items").map(Value::take) else {
             return Err(BundleError::Format(FormatError::Manifests));

@@ -9,4 +9,5 @@ mod machine;
 mod peer_clocks;
 pub mod server;
 pub mod stopped;
+mod stored_bundles;
 pub mod ui;

@@ -1,8 +1,9 @@
 //! The store, with bundles from files.
 
 use std::fs;
+use std::io::Read as _;
 
-use sampan_bundle::{BundleError, MANIFESTS, Substitution, Variables};
+use sampan_bundle::{BundleError, MANIFESTS, Store, Substitution, Variables};
 
 use crate::vendor::Vendor;
 
@@ -14,11 +15,34 @@ fn files_stay_as_long_as_a_kept_bundle_needs_them() {
     assert_eq!(store.list().unwrap(), [old.clone(), new.clone()]);
     assert!(store.retain(&[new.digest]).unwrap());
     assert_eq!(store.get(&old.digest).unwrap(), None);
-    assert!(!store.blob(&old.contents.files[MANIFESTS].digest).exists());
     assert!(store.blob(&old.contents.files["images/large"].digest).exists());
+}
+
+#[test]
+fn manifests_are_stored_encrypted_and_are_not_exported() {
+    let vendor = Vendor::new();
+    let (store, file) = (vendor.store(), vendor.make("1"));
+    let bundle = store.add(&file, &vendor.keys).unwrap();
+    let plain = [bundle.path(MANIFESTS), store.blob(&bundle.contents.files[MANIFESTS].digest)];
+    let mut text = String::new();
+    bundle.open_manifests().unwrap().read_to_string(&mut text).unwrap();
+    assert!(text.contains("${A:=x}") && !plain.iter().any(|path| path.exists()));
+
+    // Version 0.7 has stored them so.
+    fs::remove_file(bundle.path("manifests.encrypted")).unwrap();
+    plain.iter().for_each(|path| fs::write(path, &text).unwrap());
+    assert!(bundle.has_manifests());
+    store.encrypt_stored_manifests().unwrap();
+    assert!(bundle.has_manifests() && !plain.iter().any(|path| path.exists()));
+
     let mut exported = Vec::new();
-    new.export(&mut exported).unwrap();
-    assert!(exported == fs::read(vendor.make("10")).unwrap());
+    bundle.export(&mut exported).unwrap();
+    let other = Store::new(&vendor.directory.path().join("other"));
+    assert!(!other.restore(&mut exported.as_slice(), &bundle.digest).unwrap().has_manifests());
+    fs::write(vendor.directory.path().join("exported"), exported).unwrap();
+    assert!(other.add(&vendor.directory.path().join("exported"), &vendor.keys).is_err());
+    // A snapshot of version 0.7 has the whole file.
+    assert!(other.restore(&mut fs::File::open(file).unwrap(), &bundle.digest).unwrap().has_manifests());
 }
 
 #[test]
@@ -35,9 +59,9 @@ fn a_refused_file_leaves_nothing_and_a_damaged_bundle_is_mended() {
     assert_eq!(fs::read_dir(vendor.directory.path().join("store/blobs")).unwrap().count(), 0);
 
     let bundle = store.add(&vendor.make("1"), &vendor.keys).unwrap();
-    fs::write(bundle.path(MANIFESTS), "{}").unwrap();
+    fs::write(bundle.path("manifests.encrypted"), "{}").unwrap();
     assert!(matches!(bundle.render(None), Err(BundleError::Changed(_))));
-    store.add(&file, &vendor.keys).unwrap().verify().unwrap();
+    store.add(&file, &vendor.keys).unwrap().render(None).unwrap();
 }
 
 #[test]

@@ -84,9 +84,10 @@ impl Release {
         stored: sampan_bundle::Bundle,
         offered: Bundle,
     ) -> Result<Bundle, RecordError> {
-        let (machine, manifests) = (Arc::clone(machine), stored.path(sampan_bundle::MANIFESTS));
-        let footprint =
-            blocking(move || package::measure(&manifests)).await.map_err(PackageError::from)??;
+        let (machine, measured) = (Arc::clone(machine), stored.clone());
+        let footprint = blocking(move || package::measure(measured.open_manifests()))
+            .await
+            .map_err(PackageError::from)??;
         let needed = memory::for_update(&footprint, &ManifestFootprint::default());
         let record = match memory::lease(&Budget::default(), needed).await {
             Ok(_lease) => {

@@ -6,9 +6,7 @@
 //! rolls out at it, and goes back with the objects.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fs::File;
 use std::io::{self, BufReader, Read};
-use std::path::Path;
 use std::sync::Arc;
 
 use sampan_bundle::{
@@ -128,9 +126,8 @@ pub(crate) enum PackageError {
 }
 
 /// Measures a file of manifests. Blocks.
-pub(crate) fn measure(manifests: &Path) -> Result<ManifestFootprint, PackageError> {
-    let footprint =
-        File::open(manifests).and_then(|file| ManifestFootprint::of_json(file.take(MAX_MANIFESTS + 1)));
+pub(crate) fn measure(manifests: io::Result<impl io::Read>) -> Result<ManifestFootprint, PackageError> {
+    let footprint = manifests.and_then(|file| ManifestFootprint::of_json(file.take(MAX_MANIFESTS + 1)));
     match footprint.map_err(PackageError::MeasureManifests)? {
         footprint if footprint.text <= MAX_MANIFESTS => Ok(footprint),
         _ => Err(PackageError::ManifestsTooLarge),
@@ -187,8 +184,8 @@ impl Package {
     pub(crate) fn of(bundle: &Bundle, own: &Libraries) -> Result<Self, PackageError> {
         let contents = &bundle.contents;
         let entry = contents.files.get(MANIFESTS).ok_or(PackageError::NoManifests)?;
-        let manifests =
-            bounded::read_file(bundle.path(MANIFESTS), MAX_MANIFESTS).map_err(PackageError::ReadManifests)?;
+        let manifests = bundle.open_manifests().and_then(|file| bounded::read_to_end(file, MAX_MANIFESTS));
+        let manifests = manifests.map_err(PackageError::ReadManifests)?;
         if Digest::of(&manifests) != entry.digest {
             return Err(PackageError::ManifestsChanged);
         }

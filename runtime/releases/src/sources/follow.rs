@@ -217,7 +217,8 @@ impl Follower<'_> {
         after.offer(bundle.clone(), permission)?;
         // A new leader downloads the running bundle too, for nodes that join later.
         let stored = match self.machine.store().get(&digest) {
-            Ok(Some(stored)) => stored,
+            // A copy from another server lacks the manifests, which only a new offer needs.
+            Ok(Some(stored)) if after.available == before.available || stored.has_manifests() => stored,
             _ => {
                 let offer = match offer {
                     Some(offer) => offer,

@@ -146,7 +146,7 @@ impl Intake {
     /// directory does not delete them with the file.
     async fn adopt(&self, name: &str, file: &Path) -> Result<(), IntakeError> {
         // A file that is too large, or that somebody has edited, stays an ordinary manifest.
-        let Ok(footprint) = package::measure(file) else { return Ok(()) };
+        let Ok(footprint) = package::measure(std::fs::File::open(file)) else { return Ok(()) };
         let _lease = match memory::lease(&Budget::default(), footprint.peak() + footprint.values).await {
             Err(MemoryError::TooLarge { .. }) => return Ok(()),
             leased => leased.map_err(ReleaseError::from)?,

@@ -109,6 +109,7 @@ async fn serve(context: Context<'_>) -> Result<ExitCode, CommandError> {
         None => settings.port,
     };
     data_dir::prepare(&settings.node.data_dir)?;
+    crate::stored_bundles::migrate(&settings.node.data_dir);
     factory_bundle::offer_if_new(settings).await?;
     process.start(&settings.node);
     let _control =
