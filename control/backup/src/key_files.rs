@@ -30,7 +30,7 @@ impl KeyFiles {
     }
 
     /// As they stand before the snapshot: JSON.
-    pub(crate) fn to_bytes(&self) -> Result<Vec<u8>, BackupError> {
+    pub fn to_bytes(&self) -> Result<Vec<u8>, BackupError> {
         let map: BTreeMap<&str, &str> = self.iter().collect();
         let text = serde_json::to_vec(&map).map_err(|error| BackupError::setting(error.to_string()))?;
         match u32::try_from(text.len()) {
@@ -39,7 +39,8 @@ impl KeyFiles {
         }
     }
 
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, BackupError> {
+    /// The reverse of [`Self::to_bytes`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, BackupError> {
         let strange = || BackupError::unsound("its key files are invalid");
         let map: BTreeMap<String, String> = serde_json::from_slice(bytes).map_err(|_| strange())?;
         if map.keys().all(|name| is_plain(name)) { Ok(Self::new(map)) } else { Err(strange()) }

@@ -1,14 +1,16 @@
 //! Restores the parts of a backup on a stopped server: its own node's claims, the bundles, and its directories.
 //!
 //! [`Plan::new`] refuses what cannot work. [`Plan::stage`] writes everything to temporary places. [`Staged::commit`] only
-//! renames, and comes after the database.
+//! renames, comes after the database, and may be repeated by a later process.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use sampan_archive::{MIN_RESERVE, Parser, Pruned, Size, Staging, has_entries};
 use sampan_backup::PartsReader;
+use sampan_util::file;
 use sampan_volumes::{data, directory};
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::part::DIRECTORIES;
@@ -16,10 +18,10 @@ use crate::survey::Cursor;
 use crate::{Part, RecoveryError, Saved, SavedClaim, Survey};
 use sampan_util::pipe::ChannelReader;
 
-/// The room for the database, as a multiple of its snapshot.
-const DATABASE_EXPANSION: u64 = 2;
+/// The room for the database and its staged snapshot, as a multiple of that snapshot.
+const DATABASE_EXPANSION: u64 = 3;
 
-/// What becomes of a claim that has data already.
+/// What becomes of a claim or a directory that has data already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnExisting {
     /// Nothing at all is restored.
@@ -31,6 +33,7 @@ pub enum OnExisting {
 }
 
 /// The machine on which a backup is restored.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Machine {
     /// Its data directory.
     pub data_dir: PathBuf,
@@ -60,6 +63,10 @@ impl Machine {
     pub fn remove_leftovers(&self) -> io::Result<()> {
         for directory in [&self.data_dir, &self.storage_dir] {
             remove_work(directory)?;
+            // The staged database is in the first one. Without it, no start takes what remains for a whole restore.
+            if directory.exists() {
+                file::sync_directory(directory)?;
+            }
         }
         Ok(())
     }
@@ -84,14 +91,25 @@ pub struct Plan<'a> {
 }
 
 /// The directories that wait for their places.
+#[derive(Default, Serialize, Deserialize)]
 pub struct Staged {
-    directories: Vec<(Part, Staging, PathBuf)>,
-    replaced: PathBuf,
+    moves: Vec<Move>,
     notes: Vec<String>,
 }
 
+/// A directory that waits for its place.
+#[derive(Serialize, Deserialize)]
+struct Move {
+    part: Part,
+    staged: PathBuf,
+    place: PathBuf,
+    /// Where the files go that the place has.
+    aside: PathBuf,
+}
+
 impl<'a> Plan<'a> {
-    /// Decides what is restored. Blocks.
+    /// Decides what is restored. `on_existing` is for claims, and `on_existing_directory` for the server's own directories, which
+    /// never refuse a restore. Blocks.
     ///
     /// # Errors
     /// When claims have data and that is to be refused, or a disk is too small.
@@ -99,6 +117,7 @@ impl<'a> Plan<'a> {
         survey: &'a Survey,
         machine: &'a Machine,
         on_existing: OnExisting,
+        on_existing_directory: OnExisting,
     ) -> Result<Self, RecoveryError> {
         let mut plan = Self { survey, machine, steps: Vec::new(), notes: Vec::new() };
         let mut occupied = Vec::new();
@@ -125,10 +144,22 @@ impl<'a> Plan<'a> {
                 Part::Directory(name) => {
                     let is_known = DIRECTORIES.iter().any(|(known, _)| known == name);
                     let place = machine.data_dir.join(name);
-                    if is_known && is_unused(&place)? {
+                    if !is_known || saved.report.is_none() {
+                        continue;
+                    }
+                    if place.is_symlink() || device_of(&place) != device_of(&machine.data_dir) {
+                        let place = place.display();
+                        plan.notes.push(format!(
+                            "WARNING: {} is not restored, because {place} is a link or a mount",
+                            saved.part
+                        ));
+                    } else if on_existing_directory == OnExisting::Replace || is_unused(&place)? {
                         plan.steps.push((saved, Some(place)));
-                    } else if saved.report.is_some_and(|report| report.files > 0) {
-                        plan.notes.push(format!("WARNING: {} is not restored, because {} has files; move that away and restore again to get it", saved.part, place.display()));
+                    } else {
+                        plan.notes.push(format!(
+                            "{} keeps the files that it has here; --on-existing-data replace restores it",
+                            saved.part
+                        ));
                     }
                 }
                 Part::Listing => {}
@@ -209,14 +240,20 @@ impl<'a> Plan<'a> {
         std::io::Error::new(error.kind(), format!("{error}; earlier data in {} takes {size}", path.display()))
     }
 
-    /// Reads the backup again, and writes the parts. `label` names the directory for data that is replaced.
+    /// Reads the backup again, and writes the parts. `label` names the directory for the data of claims that is replaced, and
+    /// `aside` is that for the server's own directories.
     ///
     /// # Errors
     /// When the backup cannot be read, or the disk not written. Only bundles stay then, which the server removes.
-    pub async fn stage(self, reader: PartsReader, label: &str) -> Result<Staged, RecoveryError> {
+    pub async fn stage(
+        self,
+        reader: PartsReader,
+        label: &str,
+        aside: &Path,
+    ) -> Result<Staged, RecoveryError> {
         let Machine { data_dir, storage_dir, .. } = self.machine;
         let mut cursor = Cursor::new(reader, self.survey);
-        let mut directories = Vec::new();
+        let mut stagings = Vec::new();
         for (saved, place) in self.steps {
             cursor.seek(&saved.part).await?;
             if let Part::Bundle { digest, .. } = saved.part {
@@ -226,11 +263,24 @@ impl<'a> Plan<'a> {
             } else if let Some(place) = place {
                 let is_claim = matches!(saved.part, Part::Claim(_));
                 let work = if is_claim { storage_dir } else { data_dir }.join(data::WORK);
-                directories.push((saved.part.clone(), unpack(&mut cursor, saved, work).await?, place));
+                let parent = if is_claim {
+                    storage_dir.join(data::REPLACED).join(label)
+                } else if is_unused(&place)? {
+                    // It is deleted with the rest of the work.
+                    work.clone()
+                } else {
+                    aside.to_owned()
+                };
+                let aside = parent.join(place.file_name().unwrap_or_default());
+                stagings.push((saved.part.clone(), unpack(&mut cursor, saved, work).await?, place, aside));
             }
         }
         cursor.finish().await?;
-        Ok(Staged { directories, replaced: storage_dir.join(data::REPLACED).join(label), notes: self.notes })
+        let mut moves = Vec::new();
+        for (part, staging, place, aside) in stagings {
+            moves.push(Move { part, staged: staging.keep()?, place, aside });
+        }
+        Ok(Staged { moves, notes: self.notes })
     }
 }
 
@@ -238,38 +288,33 @@ impl Staged {
     /// Whether the data of a claim goes back in time.
     #[must_use]
     pub fn has_claims(&self) -> bool {
-        self.directories.iter().any(|(part, ..)| matches!(part, Part::Claim(_)))
+        self.moves.iter().any(|one| matches!(one.part, Part::Claim(_)))
     }
 
-    /// Moves the directories to their places. Returns sentences about what was restored, and what not. Blocks.
+    /// Moves the directories to their places, unless an interrupted call has. Returns sentences about what was restored, and what not. Blocks.
     ///
     /// # Errors
     /// Those of the file system.
-    pub fn commit(self) -> Result<Vec<String>, RecoveryError> {
+    pub fn commit(&self) -> Result<Vec<String>, RecoveryError> {
         let mut lines = Vec::new();
-        for (part, staging, place) in self.directories {
+        for Move { part, staged, place, aside } in &self.moves {
             let failed = |source| RecoveryError::Place { path: place.clone(), source };
-            if matches!(part, Part::Claim(_)) {
-                let kept = self.replaced.join(place.file_name().unwrap_or_default());
-                std::fs::create_dir_all(sampan_util::file::parent(&place)).map_err(failed)?;
-                staging.commit_over(&place, &kept).map_err(failed)?;
-                let earlier = kept.exists().then(|| format!("; its earlier data is in {}", kept.display()));
+            let is_moved = !staged.try_exists().map_err(failed)? && place.exists();
+            if !is_moved {
+                sampan_archive::replace(staged, place, aside).map_err(failed)?;
+            }
+            let is_work = file::parent(aside).ends_with(data::WORK);
+            if aside.exists() && !is_work {
                 lines.push(format!(
-                    "{part} is restored in {}{}",
+                    "{part} is restored in {}; its earlier data is in {}",
                     place.display(),
-                    earlier.unwrap_or_default()
+                    aside.display()
                 ));
-            } else {
-                // It has nothing that counts: see `is_unused`.
-                if place.exists() {
-                    std::fs::remove_dir_all(&place).map_err(failed)?;
-                }
-                staging.commit(&place).map_err(failed)?;
-                // This fails until the last directory has left it.
-                drop(std::fs::remove_dir(place.with_file_name(data::WORK)));
+            } else if matches!(part, Part::Claim(_)) {
+                lines.push(format!("{part} is restored in {}", place.display()));
             }
         }
-        lines.extend(self.notes);
+        lines.extend(self.notes.iter().cloned());
         Ok(lines)
     }
 }
@@ -281,12 +326,11 @@ fn is_unused(directory: &Path) -> io::Result<bool> {
     }
     Ok(!has_entries(&directory.join("blobs/sha256"))?
         && !has_entries(&directory.join("volumes/blobs/sha256"))?
-        && !directory.join("volumes/index.json").exists()
-        && !directory.is_symlink())
+        && !directory.join("volumes/index.json").exists())
 }
 
 /// The device of a path, or of the directory in which it will be created.
-fn device_of(path: &Path) -> Option<u64> {
+pub(crate) fn device_of(path: &Path) -> Option<u64> {
     path.ancestors()
         .find_map(|path| path.metadata().ok())
         .map(|found| std::os::unix::fs::MetadataExt::dev(&found))

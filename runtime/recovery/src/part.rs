@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The directories of a server that a backup has, each with the names in it that count. No names stand for all.
 pub(crate) const DIRECTORIES: [(&str, &[&str]); 3] = [
-    // Compiled code is for one processor, and is made again.
-    ("images", &["index.json", "index.copy.json", "blobs", "volumes"]),
+    // A small machine may be unable to compile its code again, and the bundle that has brought it may be gone.
+    ("images", &["index.json", "index.copy.json", "blobs", "volumes", "compiled/key", "compiled/code"]),
     // Without its files, a server would prune the objects of these manifests.
     (sampan_manifests::DIRECTORY, &[]),
     ("static-pods", &[]),

@@ -84,6 +84,9 @@ fn delete(data_dir: &Path, storage_dir: &Path) -> io::Result<()> {
         remove(&path, &[])?;
     }
 
+    // A restore has staged these.
+    remove(&data_dir.join(data::WORK), &[])?;
+
     let upgrades = Directory::new(data_dir);
     for path in upgrades.saved_states() {
         remove(&path, &[])?;

@@ -201,6 +201,22 @@ pub const CHECKED: &[Row] = &[
         loss: None,
     },
     Row {
+        patterns: &["runtime/restore.json"],
+        check: "a checksum",
+        repair: None,
+        loss: Some(
+            "an interrupted restore cannot be finished, so the server stops; run 'sampan snapshot restore' again",
+        ),
+    },
+    Row {
+        patterns: &["runtime/factory/*"],
+        check: "a checksum and authenticated encryption, at a factory reset",
+        repair: None,
+        loss: Some(
+            "the reset is refused; remove the directory, and the next start takes the present files for the factory's",
+        ),
+    },
+    Row {
         patterns: &["runtime/messages/**"],
         check: "a checksum",
         repair: Some("a session's record is written again"),

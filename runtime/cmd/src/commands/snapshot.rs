@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use sampan_recovery::{ClaimName, RecoveryError, claim};
 
-use crate::operations::snapshot::data::{client, explain, label};
+use crate::operations::snapshot::data::{client, label};
 use crate::operations::snapshot::{SnapshotRef, restore, runtime, save, status};
 use crate::owner;
 use sampan_base::error::CommandError;
@@ -14,6 +14,7 @@ use sampan_config::args::{OnExistingData, RestoreDataArgs, SnapshotArgs, Snapsho
 use sampan_dev::clusters::select::{Access, ClusterAccess};
 use sampan_dev::clusters::target;
 use sampan_dev::selected_dir;
+use sampan_roles::server::staged_restore::explain;
 
 /// The exit code of a snapshot that was saved without some of its data.
 const INCOMPLETE: u8 = 3;

@@ -153,11 +153,10 @@ async fn a_sealed_snapshot_alone_restores_a_lost_machine_with_its_nodes() {
     let obstacle = new.data_dir().join("db/restored.redb");
     std::fs::create_dir_all(&obstacle).unwrap();
     let text = String::from_utf8(new.run(&restore).stderr).unwrap();
-    assert!(text.contains("keys are in place, but the state was not restored"), "{text}");
-    std::fs::remove_dir(&obstacle).unwrap();
+    assert!(text.contains("is not finished"), "{text}");
     let text = new.refused();
-    assert!(text.contains("the restore did not finish"), "{text}");
-    new.ok(&restore);
+    assert!(text.contains("is not finished"), "{text}");
+    std::fs::remove_dir(&obstacle).unwrap();
     new.start().await;
     let client = new.client().await;
     let keys = Api::<Secret>::default_namespaced(client.clone()).get("keys").await.unwrap();

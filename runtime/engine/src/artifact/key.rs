@@ -1,5 +1,5 @@
-//! The node's key, which authenticates compiled code in the cache. It never leaves the
-//! node; if it is lost, modules are only compiled again.
+//! The node's key, which authenticates compiled code in the cache. It leaves the node only
+//! in an encrypted snapshot; if it is lost, modules are only compiled again.
 
 use std::fs;
 use std::io::{self, Read};

@@ -8,13 +8,12 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use jiff::Timestamp;
 use sampan_backup::KeyFiles;
 use sampan_util::file;
 use sampan_util::{bounded, kept};
+use serde::{Deserialize, Serialize};
 
-pub use crate::stopped::check_stopped;
-use sampan_base::data_dir::{REPLACED_PREFIX, RESTORING_DIR};
+use sampan_base::data_dir::RESTORING_DIR;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::OnOtherKeys;
 
@@ -29,8 +28,6 @@ const IN_TLS: [&str; 6] = [
 ];
 /// The database's keys.
 const SEALING: &str = "seal.keys";
-/// A file in `tls/` that exists while a snapshot's keys are in place and its state is not.
-const UNFINISHED: &str = "restore-unfinished";
 
 /// The file with the database's keys: it is in `tls/` if this server got them when it joined.
 pub(crate) fn sealing_keys(data_dir: &Path) -> PathBuf {
@@ -105,71 +102,78 @@ fn contains_all(held: &str, wanted: &str) -> bool {
     keys(wanted).is_subset(&keys(held))
 }
 
-/// Writes the key files of a snapshot before its state is restored. Returns a message for the user; empty
-/// if nothing changed.
-pub fn restore(
+/// What a restore does to the keys in a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum KeyChange {
+    /// Nothing, because it has the snapshot's keys.
+    None,
+    /// Nothing, although it has other keys.
+    Keep,
+    /// It gets the keys that it lacks.
+    Add,
+    /// Its keys and its database move aside.
+    Replace,
+}
+
+fn unusable(data_dir: &Path) -> String {
+    format!("the keys in {} cannot be used", data_dir.display())
+}
+
+/// Decides what becomes of the keys, and changes nothing.
+pub(super) fn plan(
     data_dir: &Path,
     wanted: &KeyFiles,
     on_other: Option<OnOtherKeys>,
-) -> Result<String, CommandError> {
-    let unusable = || format!("the keys in {} cannot be used", data_dir.display());
+) -> Result<KeyChange, CommandError> {
     let known = |name: &str| IN_TLS.contains(&name) || name == SEALING;
     if let Some((name, _)) = wanted.iter().find(|(name, _)| !known(name)) {
         return Err(CommandError::new(format!(
             "the snapshot contains the key {name:?}, which this version does not know; use the newer sampan that saved it"
         )));
     }
-    let held = read_unchecked(data_dir).with_context(unusable)?;
+    let held = read_unchecked(data_dir).with_context(|| unusable(data_dir))?;
     match (compare(&held, wanted), on_other) {
-        (KeyComparison::Same, _) => Ok(String::new()),
-        (KeyComparison::Different(_), Some(OnOtherKeys::Keep)) => {
-            Ok("the cluster's present keys were kept; those of the snapshot are ignored\n".to_owned())
-        }
+        (KeyComparison::Same, _) => Ok(KeyChange::None),
+        (KeyComparison::Incomplete, _) => Ok(KeyChange::Add),
+        (KeyComparison::Different(_), Some(OnOtherKeys::Keep)) => Ok(KeyChange::Keep),
+        (KeyComparison::Different(_), Some(OnOtherKeys::Replace)) => Ok(KeyChange::Replace),
         (KeyComparison::Different(name), None) => Err(CommandError::new(format!(
             "{} holds keys of a cluster already, and {name} differs from the snapshot's: \
              --on-other-keys replace moves them and the database aside, --on-other-keys keep keeps them",
             data_dir.display()
         ))),
-        (KeyComparison::Different(_), Some(OnOtherKeys::Replace)) => {
-            check_stopped(data_dir)?;
-            let aside = move_aside(data_dir).with_context(unusable)?;
+    }
+}
+
+/// Writes the key files of a snapshot before its state is restored; what they replace moves into `aside`. A second call completes an
+/// interrupted one. Returns a message for the user, which is empty if nothing changes.
+pub(super) fn restore(
+    data_dir: &Path,
+    wanted: &KeyFiles,
+    change: KeyChange,
+    aside: &Path,
+) -> Result<String, CommandError> {
+    let unusable = || unusable(data_dir);
+    match change {
+        KeyChange::None => Ok(String::new()),
+        KeyChange::Keep => {
+            Ok("the cluster's present keys were kept; those of the snapshot are ignored\n".to_owned())
+        }
+        KeyChange::Add => {
             write_missing(data_dir, wanted).with_context(unusable)?;
-            if is_same_cluster(&held, wanted) {
-                keep_revocations(&aside, data_dir).with_context(unusable)?;
+            Ok("the cluster's keys are in place\n".to_owned())
+        }
+        KeyChange::Replace => {
+            move_aside(data_dir, aside).with_context(unusable)?;
+            write_missing(data_dir, wanted).with_context(unusable)?;
+            if is_same_cluster(&read_unchecked(aside).with_context(unusable)?, wanted) {
+                keep_revocations(aside, data_dir).with_context(unusable)?;
             }
             Ok(format!(
                 "the cluster's keys are those of the snapshot; the others, and their database, were moved to {}\n",
                 aside.display()
             ))
         }
-        (KeyComparison::Incomplete, _) => {
-            check_stopped(data_dir)?;
-            write_missing(data_dir, wanted).with_context(unusable)?;
-            Ok("the cluster's keys are in place\n".to_owned())
-        }
-    }
-}
-
-/// Refuses to make a new database with the keys of a snapshot whose state was not restored: the cluster's nodes would
-/// trust the empty cluster, and stop their pods.
-pub(super) fn check_restore_finished(data_dir: &Path) -> Result<(), CommandError> {
-    let marker = data_dir.join("tls").join(UNFINISHED);
-    if !marker.exists() || data_dir.join("db/format").exists() {
-        return Ok(());
-    }
-    Err(CommandError::new(format!(
-        "{} has the keys of a snapshot but not its state, because the restore did not finish: run 'sampan snapshot \
-         restore' again, or delete {} to start an empty cluster with these keys",
-        data_dir.display(),
-        marker.display()
-    )))
-}
-
-/// Records that a snapshot's state has followed its keys.
-pub(super) fn finish_restore(data_dir: &Path) -> std::io::Result<()> {
-    match std::fs::remove_file(data_dir.join("tls").join(UNFINISHED)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
     }
 }
 
@@ -189,16 +193,21 @@ fn keep_revocations(aside: &Path, data_dir: &Path) -> std::io::Result<()> {
 }
 
 /// Moves all old files together: a database can only be read with its keys.
-fn move_aside(data_dir: &Path) -> std::io::Result<PathBuf> {
-    let aside = data_dir.join(format!("{REPLACED_PREFIX}{}", Timestamp::now().as_second()));
-    DirBuilder::new().mode(0o700).create(&aside)?;
+fn move_aside(data_dir: &Path, aside: &Path) -> std::io::Result<()> {
     for name in ["tls", "db"] {
-        match std::fs::rename(data_dir.join(name), aside.join(name)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
+        let kept = aside.join(name);
+        // An interrupted restore has moved it, and what is in its place now is the snapshot's.
+        if kept.exists() {
+            continue;
+        }
+        file::make_private_dir(aside)?;
+        match std::fs::rename(data_dir.join(name), &kept) {
+            Err(error) if error.kind() == ErrorKind::NotFound => file::make_private_dir(&kept)?,
+            moved => moved?,
         }
     }
-    Ok(aside)
+    file::sync_directory(aside)?;
+    file::sync_directory(data_dir)
 }
 
 /// Writes the missing files. A new directory appears only when it is complete.
@@ -221,7 +230,6 @@ fn write_missing(data_dir: &Path, wanted: &KeyFiles) -> std::io::Result<()> {
             _ => DirBuilder::new().mode(0o700).create(&staging)?,
         }
     }
-    file::replace_private(&into.join(UNFINISHED), b"")?;
     for (name, text) in wanted.iter().filter(|(name, _)| *name != SEALING) {
         let path = into.join(name);
         if kept::read(&path)?.is_none() {
@@ -244,6 +252,17 @@ mod tests {
 
     fn files(texts: &[(&str, &str)]) -> KeyFiles {
         KeyFiles::new(texts.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())))
+    }
+
+    /// Restores keys twice, as after a power cut.
+    fn restore(
+        data_dir: &Path,
+        wanted: &KeyFiles,
+        on_other: Option<OnOtherKeys>,
+    ) -> Result<String, CommandError> {
+        let change = plan(data_dir, wanted, on_other)?;
+        super::restore(data_dir, wanted, change, &data_dir.join("aside"))?;
+        super::restore(data_dir, wanted, change, &data_dir.join("aside"))
     }
 
     #[test]
@@ -302,18 +321,10 @@ mod tests {
         assert!(refusal.contains("server-ca.key") && refusal.contains("--on-other-keys"), "{refusal}");
         restore(data_dir, &other, Some(OnOtherKeys::Keep)).unwrap();
         assert_eq!(read(data_dir).unwrap(), wanted);
-        std::fs::write(data_dir.join("db/lock"), "").unwrap();
-        let lock = File::options().write(true).open(data_dir.join("db/lock")).unwrap();
-        lock.lock().unwrap();
-        let refusal = restore(data_dir, &other, Some(OnOtherKeys::Replace)).unwrap_err().to_string();
-        assert!(refusal.contains("stop it first"), "{refusal}");
-        drop(lock);
         let said = restore(data_dir, &other, Some(OnOtherKeys::Replace)).unwrap();
-        assert!(said.contains(REPLACED_PREFIX), "{said}");
+        assert!(said.contains("aside"), "{said}");
         assert_eq!(read(data_dir).unwrap(), other);
-        let aside = std::fs::read_dir(data_dir).unwrap().flatten().map(|entry| entry.path());
-        let aside = aside.into_iter().find(|path| path.to_string_lossy().contains(REPLACED_PREFIX)).unwrap();
-        assert_eq!(read(&aside).unwrap(), wanted);
+        assert_eq!(read(&data_dir.join("aside")).unwrap(), wanted);
 
         let strange = files(&[("machine.key", "x")]);
         assert!(restore(data_dir, &strange, None).unwrap_err().to_string().contains("newer sampan"));

@@ -38,6 +38,7 @@ pub mod restored;
 mod revocations;
 mod setup;
 mod snapshots;
+pub mod staged_restore;
 pub mod store;
 mod store_faults;
 pub mod upload;
@@ -100,6 +101,7 @@ async fn serve(context: Context<'_>) -> Result<ExitCode, CommandError> {
         return Ok(ExitCode::SUCCESS);
     }
     crate::factory_reset::finish_at_start(&settings.node).await?;
+    Box::pin(staged_restore::finish_at_start(&settings.node.data_dir)).await?;
     if let Some(stand_in) = Box::pin(read_only::StandIn::find(settings)).await {
         return Box::pin(stand_in.run(settings, process, &mut stop)).await;
     }

@@ -5,20 +5,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use k8s_openapi::api::core::v1::PersistentVolume;
 use sampan_process::running::RunningServices;
 use sampan_raft::{OpenError, Peers, RaftConfig, RaftStore, Start};
-use sampan_store::{
-    Compare, DurableConfig, Level, LostWrites, Machine, Op, RangeRequest, Revision, Txn, Urgency,
-};
+use sampan_store::{Compare, DurableConfig, Level, LostWrites, Op, Revision, Txn, Urgency};
 use sampan_upgrade::Directory;
 use sampan_util::{bounded, kept};
-use tokio::io::AsyncRead;
 
 use super::open_error::explain;
 use super::store_faults::{on_damaged_tables, rebuild_from_others};
 use super::{auto_restore, cluster_keys};
-use sampan_base::error::{CommandError, WithContext};
+use sampan_base::error::CommandError;
 use sampan_config::settings::Settings;
 
 /// How often the journal of upgrades is read while it holds the cluster's level.
@@ -42,7 +38,7 @@ const STATUSES: [&str; 4] = [
     "/registry/discovery.k8s.io/endpointslices/",
 ];
 /// A volume's directory is removed only after the volume has been marked as released.
-const VOLUMES: &str = "/registry/core/persistentvolumes/";
+pub(super) const VOLUMES: &str = "/registry/core/persistentvolumes/";
 
 /// The leases of operators. Those of nodes are volatile.
 const LEASES: &str = "/registry/coordination.k8s.io/leases/";
@@ -104,7 +100,6 @@ pub(crate) async fn open(
     peers: Arc<dyn Peers>,
 ) -> Result<Arc<RaftStore>, CommandError> {
     let data_dir = &settings.node.data_dir;
-    cluster_keys::check_restore_finished(data_dir)?;
     let upgrades = Directory::new(data_dir);
     config.held_level = upgrades.held_level().map(Level::of_number);
     config.sole_marker = Some(auto_restore::sole_marker(data_dir));
@@ -172,41 +167,6 @@ pub fn check_format(data_dir: &Path, known: Level) -> Result<(), CommandError> {
         ))),
         _ => Ok(()),
     }
-}
-
-/// What a restored database has.
-pub struct Rebuilt {
-    /// Its revision.
-    pub revision: Revision,
-    /// Its volumes; `None` if they cannot be read without the server's encryption configuration.
-    pub volumes: Option<Vec<PersistentVolume>>,
-}
-
-/// Replaces the store's state by a snapshot's; the old one is moved aside.
-pub async fn rebuild(
-    data_dir: &Path,
-    snapshot: &mut (dyn AsyncRead + Send + Unpin),
-    name: &str,
-) -> Result<Rebuilt, CommandError> {
-    let opened = Machine::rebuild_from(config(data_dir), Path::new(name), snapshot).await;
-    let opened = opened.map_err(|error| explain(error.into(), data_dir))?;
-    auto_restore::abandon(data_dir);
-    let revision = opened.machine.revision();
-    let machine = opened.machine;
-    let stored = machine.range(RangeRequest::prefix(VOLUMES)).await.ok();
-    let volumes = stored
-        .and_then(|stored| stored.kvs.iter().map(|pair| serde_json::from_slice(&pair.value).ok()).collect());
-    // Otherwise the next start would wait for the former cluster to add this server.
-    let reset = machine.set_joining(None);
-    machine.finish().await;
-    let ended = tokio::task::spawn_blocking(move || machine.halt()).await;
-    ended.with_context(|| "the database cannot be closed".to_owned())?;
-    reset.with_context(|| "failed to record that this server no longer joins a cluster".to_owned())?;
-    cluster_keys::finish_restore(data_dir)
-        .with_context(|| "failed to record the end of the restore".to_owned())?;
-    super::restored::Restored::record(data_dir, None)
-        .with_context(|| "failed to record the restore".to_owned())?;
-    Ok(Rebuilt { revision, volumes })
 }
 
 #[cfg(test)]

@@ -4,9 +4,12 @@ pub(crate) mod data;
 mod etcd;
 
 use std::fs::File;
-use std::io::Seek as _;
+use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use bytes::Bytes;
 use jiff::Timestamp;
 use sampan_backup::{
     Attempt, BackupError, Contents, Destination, Existing, PartsReader, Passphrase, SaveOptions, Seal,
@@ -14,16 +17,20 @@ use sampan_backup::{
 };
 use sampan_join::AdminClient;
 use sampan_recovery::Survey;
-use sampan_store::Revision;
+use sampan_recovery::machine::OnExisting;
+use tokio::io::AsyncRead;
+use tokio_util::io::StreamReader;
 
 use super::Notice;
 use sampan_base::data_dir;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::mode::Mode;
-use sampan_config::args::{OnOtherKeys, RestoreDataArgs, S3Args, SaveDataArgs};
+use sampan_config::args::{OnExistingData, OnOtherKeys, RestoreDataArgs, S3Args, SaveDataArgs};
 use sampan_config::snapshot_text;
 use sampan_dev::selected_dir;
-use sampan_roles::server::{cluster_keys, store};
+use sampan_roles::server::cluster_keys;
+use sampan_roles::server::staged_restore::{self, Finished, Lock, Restore};
+use sampan_roles::stopped::check_stopped;
 
 /// How many bytes of a file are read at a time. Each read is a job for another thread.
 const READ_BUFFER: usize = 256 << 10;
@@ -42,7 +49,7 @@ pub(crate) struct SnapshotRef {
     location: sampan_backup::Location,
     passphrase: Option<Passphrase>,
     /// The open file, which stays readable after the process has become the owner of the data directory.
-    file: Option<File>,
+    file: Option<Arc<File>>,
 }
 
 impl SnapshotRef {
@@ -67,7 +74,7 @@ impl SnapshotRef {
     /// Opens the snapshot for reading, if it is a file.
     pub(crate) fn open(mut self) -> Result<Self, CommandError> {
         if !self.text.starts_with("s3://") {
-            self.file = Some(File::open(&self.text).with_context(|| self.unusable())?);
+            self.file = Some(Arc::new(File::open(&self.text).with_context(|| self.unusable())?));
         }
         Ok(self)
     }
@@ -76,52 +83,45 @@ impl SnapshotRef {
         format!("the snapshot {} cannot be used", self.text)
     }
 
-    /// The open file at its beginning, if there is one.
-    fn rewound(&self) -> Result<Option<File>, CommandError> {
-        let Some(mut file) = self.file.as_ref() else { return Ok(None) };
-        file.rewind().and_then(|()| file.try_clone()).map(Some).with_context(|| self.unusable())
+    /// Its bytes from the beginning. Several readers do not disturb each other.
+    async fn read(&self) -> Result<Box<dyn AsyncRead + Send + Unpin>, BackupError> {
+        let Some(file) = self.file.clone() else { return self.location.read().await };
+        let next = move |offset: u64| {
+            let file = Arc::clone(&file);
+            let read = tokio::task::spawn_blocking(move || {
+                let mut buffer = vec![0; READ_BUFFER];
+                let length = file.read_at(&mut buffer, offset)?;
+                buffer.truncate(length);
+                io::Result::Ok((length > 0).then(|| (Bytes::from(buffer), offset + length as u64)))
+            });
+            async { read.await? }
+        };
+        Ok(Box::new(StreamReader::new(Box::pin(futures::stream::try_unfold(0, next)))))
     }
 
     /// Reads and checks the whole snapshot.
     async fn summary(&self) -> Result<Summary, CommandError> {
-        let passphrase = self.passphrase.as_ref();
-        let summary = match self.rewound()? {
-            Some(file) => sampan_backup::status_stream(tokio::fs::File::from_std(file), passphrase).await,
-            None => sampan_backup::status(&self.location, passphrase).await,
-        };
-        summary.map_err(|error| self.refuse(error, "cannot be used"))
+        let summary =
+            async { sampan_backup::status_stream(self.read().await?, self.passphrase.as_ref()).await };
+        summary.await.map_err(|error| self.refuse(error, "cannot be used"))
+    }
+
+    async fn open_with(&self, passphrase: Option<&Passphrase>) -> Result<Contents, BackupError> {
+        sampan_backup::open_stream(self.read().await?, passphrase).await
     }
 
     async fn contents(&self) -> Result<Contents, CommandError> {
-        let passphrase = self.passphrase.as_ref();
-        let contents = match self.rewound()? {
-            Some(file) => sampan_backup::open_stream(tokio::fs::File::from_std(file), passphrase).await,
-            None => sampan_backup::open(&self.location, passphrase).await,
-        };
-        contents.map_err(|error| self.refuse(error, "cannot be used"))
+        self.open_with(self.passphrase.as_ref()).await.map_err(|error| self.refuse(error, "cannot be used"))
     }
 
     /// Whether it needs a passphrase.
-    async fn is_sealed(&self) -> Result<bool, CommandError> {
-        let opened = match self.rewound()? {
-            Some(file) => sampan_backup::open_stream(tokio::fs::File::from_std(file), None).await,
-            None => sampan_backup::open(&self.location, None).await,
-        };
-        Ok(matches!(opened, Err(BackupError::PassphraseNeeded)))
+    async fn is_sealed(&self) -> bool {
+        matches!(self.open_with(None).await, Err(BackupError::PassphraseNeeded))
     }
 
     /// A reader of its parts, from the beginning.
     pub(crate) async fn parts(&self) -> Result<PartsReader, CommandError> {
-        let opened = async {
-            let from: Box<dyn tokio::io::AsyncRead + Send + Unpin> = match self.rewound() {
-                Ok(Some(file)) => Box::new(tokio::io::BufReader::with_capacity(
-                    READ_BUFFER,
-                    tokio::fs::File::from_std(file),
-                )),
-                _ => self.location.read().await?,
-            };
-            PartsReader::open(from, self.passphrase.as_ref()).await
-        };
+        let opened = async { PartsReader::open(self.read().await?, self.passphrase.as_ref()).await };
         opened.await.map_err(|error| self.refuse(error, "cannot be used"))
     }
 
@@ -132,8 +132,8 @@ impl SnapshotRef {
 
     /// The file if it is a snapshot from etcdctl.
     async fn of_etcd(&self) -> Result<Option<File>, CommandError> {
-        let Some(file) = self.rewound()? else { return Ok(None) };
-        let found = etcd::find(file).await;
+        let Some(file) = &self.file else { return Ok(None) };
+        let found = etcd::find(file.try_clone().with_context(|| self.unusable())?).await;
         if found.is_some() && self.passphrase.is_some() {
             let why = "is in etcd's format, which is never encrypted; leave out --passphrase-file";
             return Err(CommandError::new(format!("the snapshot {} {why}", self.text)));
@@ -244,7 +244,7 @@ pub(crate) async fn status(one: &SnapshotRef) -> Result<String, CommandError> {
         Some(file) => etcd::describe(file, &one.text).await,
         None => {
             // Without the passphrase only the hash can be checked.
-            let survey = match one.passphrase.is_some() || !one.is_sealed().await? {
+            let survey = match one.passphrase.is_some() || !one.is_sealed().await {
                 true => one.survey().await?,
                 false => Survey { summary: one.summary().await?, parts: Vec::new() },
             };
@@ -264,59 +264,60 @@ pub(crate) async fn restore(
         let why = "contains no keys; --on-other-keys is for those that do";
         CommandError::new(format!("the snapshot {} {why}", one.text))
     };
-    if let Some(file) = one.of_etcd().await? {
-        if on_other.is_some() {
-            return Err(no_keys());
-        }
-        let data_dir = selected_dir::existing(given)?;
-        let mut contents = etcd::contents(file, &one.text).await?;
-        announce(&data_dir);
-        let rebuilt = store::rebuild(&data_dir, &mut contents, &one.text).await?;
-        return Ok(restored(&data_dir, one, rebuilt.revision));
-    }
     // The whole snapshot is checked before anything is announced or changed.
-    let survey = one.survey().await?;
-    let keys = one.contents().await?.private().cloned();
+    let (mut snapshot, survey, keys): (Box<dyn AsyncRead + Send + Unpin>, _, _) = match one.of_etcd().await? {
+        Some(file) => (Box::new(etcd::contents(file, &one.text).await?), None, None),
+        None => {
+            let survey = one.survey().await?;
+            let contents = one.contents().await?;
+            let keys = contents.private().cloned();
+            (Box::new(contents), Some(survey), keys)
+        }
+    };
     let data_dir = match (&keys, given) {
         (None, _) if on_other.is_some() => return Err(no_keys()),
-        (None, given) => selected_dir::existing(given)
+        (None, given) if survey.is_some() => selected_dir::existing(given)
             .map_err(|error| CommandError::caused(without_keys(&one.text), error))?,
         (Some(_), Some(given)) => data_dir::choose(Mode::Server, Some(given))?,
-        (Some(_), None) => selected_dir::existing(None)?,
+        (_, given) => selected_dir::existing(given)?,
     };
-    let machine = data::Target::new(&data_dir, &survey, on_other, options);
-    let plan = machine.plan(&survey, options)?;
     if keys.is_some() {
         data_dir::prepare(&data_dir)?;
     }
     announce(&data_dir);
-    // Even a restore of the database alone opens the node's journal.
-    cluster_keys::check_stopped(&data_dir)?;
-    let said =
-        keys.map(|keys| cluster_keys::restore(&data_dir, &keys, on_other)).transpose()?.unwrap_or_default();
-    let state = async {
-        let mut staged = None;
-        if survey.summary.has_parts() {
-            let staging = plan.stage(one.parts().await?, &data::label()).await;
-            let failed = || "failed to restore the data".to_owned();
-            staged = Some(staging.with_context(failed)?);
-            machine.announce_data(&survey).with_context(failed)?;
-        }
-        let restarted = machine.restart_runs(&survey, staged.as_ref());
-        restarted.with_context(|| "failed to begin the record of runs anew".to_owned())?;
-        let rebuilt = store::rebuild(&data_dir, &mut one.contents().await?, &one.text).await?;
-        Ok((staged, rebuilt))
-    };
-    match Box::pin(state).await {
-        Ok((staged, rebuilt)) => {
-            let of_data = machine.finish(&survey, staged, rebuilt.volumes.as_deref())?;
-            Ok(format!("{said}{}{of_data}", restored(&data_dir, one, rebuilt.revision)))
-        }
-        Err(error) if said.is_empty() => Err(error),
-        Err(error) => {
-            Err(CommandError::caused(format!("{}, but the state was not restored", said.trim_end()), error))
-        }
+    let lock = Lock::acquire(&data_dir).await?;
+    check_stopped(&data_dir)?;
+    let summary = survey.as_ref().map(|survey| &survey.summary);
+    // If an interrupted restore cannot be finished, this one takes its place.
+    if let Ok(Some(finished)) = staged_restore::finish(&lock, &data_dir).await
+        && summary.is_some_and(|summary| finished.sha256.as_ref() == Some(&summary.sha256))
+    {
+        return Ok(restored(&data_dir, &finished));
     }
+
+    let node = summary.and_then(|summary| summary.node.as_ref());
+    let (machine, is_successor) = data::target(&data_dir, node, on_other, options)
+        .with_context(|| "nothing was restored".to_owned())?;
+    let on_existing = match options.on_existing_data {
+        None => OnExisting::Refuse,
+        Some(OnExistingData::Keep) => OnExisting::Keep,
+        Some(OnExistingData::Replace) => OnExisting::Replace,
+    };
+    let restore = Restore {
+        source: &one.text,
+        machine,
+        is_successor,
+        keys,
+        on_other_keys: on_other,
+        on_existing,
+        label: data::label(),
+    };
+    let backup = match &survey {
+        Some(survey) => Some((survey, one.parts().await?)),
+        None => None,
+    };
+    let finished = Box::pin(restore.run(&lock, &mut snapshot, backup)).await?;
+    Ok(restored(&data_dir, &finished))
 }
 
 /// The message for a snapshot without keys, which can only be restored with the keys of the cluster from which it was
@@ -328,11 +329,12 @@ fn without_keys(text: &str) -> String {
     )
 }
 
-fn restored(data_dir: &Path, one: &SnapshotRef, revision: Revision) -> String {
+fn restored(data_dir: &Path, finished: &Finished) -> String {
+    let Finished { source, revision, of_keys, of_data, .. } = finished;
+    let of_data: String = of_data.iter().flat_map(|line| [line, "\n"]).collect();
     format!(
-        "{} now holds the state of {} (revision {revision}), as a new cluster of this server alone; any earlier database was moved to a directory damaged-* within it\n{}",
+        "{of_keys}{} now holds the state of {source} (revision {revision}), as a new cluster of this server alone; any earlier database was moved to a directory damaged-* within it\n{}{of_data}",
         data_dir.join("db").display(),
-        one.text,
         revocations(&data_dir.join("tls"))
     )
 }
