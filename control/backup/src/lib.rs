@@ -16,6 +16,7 @@ mod save;
 mod schedule;
 mod secret;
 mod settings;
+pub mod shared_file;
 
 pub use destination::{
     Bucket, BucketLookup, BucketSettings, DataPlan, Destination, Existing, Location, PlainHttp,
@@ -28,7 +29,8 @@ pub use name::BackupName;
 pub use open::{Contents, Listed, PartsReader, list, open, open_stream, status, status_stream};
 pub use save::{Attempt, Origin, Parts, SaveOptions, Seal, save, save_stream, save_with_parts};
 pub use schedule::{
-    Catalog, Clock, KeySource, Observer, Outcome, PartsSource, Retention, Runner, Schedule, Stored,
+    Catalog, Clock, KeySource, Observer, Outcome, PartsSource, Prepared, Required, Retention, Runner,
+    Schedule, Stored, is_marked,
 };
 pub use secret::{Cost, Passphrase, Secret};
 pub use settings::{Environment, S3Text, Settings, SettingsText};

@@ -13,7 +13,7 @@ use futures::stream::BoxStream;
 use jiff::Timestamp;
 
 use crate::destination::{Destination, Entry, Location};
-use crate::format::{Decoder, HEAD_BYTES, Piece, Purpose, Summary, header};
+use crate::format::{Decoder, HEAD_BYTES, Header, Piece, Purpose, Summary, header};
 use crate::name::BackupName;
 use crate::{BackupError, KeyFiles, Passphrase};
 
@@ -142,8 +142,8 @@ pub(crate) fn scheduled(entries: &[Entry]) -> Vec<Listed> {
     listed
 }
 
-/// The id of the cluster that a backup is of, which its first bytes hold; a bare snapshot does not.
-pub(crate) async fn cluster_of(location: &Location) -> Result<Option<String>, BackupError> {
+/// The header of a backup, which its first bytes hold; a bare snapshot has none.
+pub(crate) async fn header_of(location: &Location) -> Result<Option<Header>, BackupError> {
     let begin = location.read_prefix(HEAD_BYTES).await?;
-    Ok(header(&begin).await?.map(|header| header.cluster))
+    Ok(header(&begin).await?.map(|header| Header::clone(&header)))
 }

@@ -53,9 +53,9 @@ pub struct Seal {
 }
 
 impl Seal {
-    /// Sealed with `passphrase`, at the default cost.
+    /// Sealed with `passphrase`, at the cost that it needs.
     pub fn new(passphrase: Passphrase) -> Self {
-        Self { passphrase, cost: Cost::DEFAULT }
+        Self { cost: passphrase.cost(), passphrase }
     }
 }
 
@@ -72,6 +72,8 @@ pub struct SaveOptions {
     pub private: Option<KeyFiles>,
     /// Whether it may take the place of another one.
     pub existing: Existing,
+    /// The IDs of the [shared files](crate::shared_file) to which its parts refer.
+    pub shared: Vec<String>,
 }
 
 /// Backs up `storage` while it runs, at one revision. Where this fails or its future is dropped,
@@ -215,6 +217,7 @@ async fn header(
         private,
         parts: false,
         compressed: false,
+        shared: options.shared.clone(),
     };
     Ok((header, sealer))
 }

@@ -38,6 +38,8 @@ pub struct Passphrase {
     /// The file's text with its byte-order mark and inner line ends, where it has any: earlier versions sealed with
     /// that.
     verbatim: Option<Secret>,
+    /// Whether it is random, so that trying passphrases is hopeless at any cost.
+    is_random: bool,
 }
 
 impl Passphrase {
@@ -47,7 +49,24 @@ impl Passphrase {
         if text.is_empty() {
             return Err(BackupError::setting("the passphrase is empty"));
         }
-        Ok(Self { text: Secret(text), verbatim: None })
+        Ok(Self { text: Secret(text), verbatim: None, is_random: false })
+    }
+
+    /// The passphrase for these random bytes, in groups that are easy to copy by hand.
+    #[must_use]
+    pub fn of_random(bytes: [u8; 16]) -> Self {
+        let groups: Vec<String> = bytes.chunks(2).map(hex::encode).collect();
+        Self { text: Secret(groups.join("-")), verbatim: None, is_random: true }
+    }
+
+    /// Its text.
+    #[must_use]
+    pub fn reveal(&self) -> &str {
+        self.text.reveal()
+    }
+
+    pub(crate) fn cost(&self) -> Cost {
+        if self.is_random { Cost::MIN } else { Cost::DEFAULT }
     }
 
     /// The text of a file without the line end that editors add.
@@ -74,6 +93,8 @@ pub struct Cost {
 impl Cost {
     /// 64 MiB and three passes: what RFC 9106 recommends where memory is scarce, in one lane.
     pub const DEFAULT: Self = Self { memory_kib: 64 << 10, passes: 3 };
+    /// The cost of a random passphrase.
+    const MIN: Self = Self { memory_kib: 64, passes: 1 };
     /// The most that a file's header may demand; more is taken for damage or malice.
     const MAX: Self = Self { memory_kib: 1 << 20, passes: 64 };
     /// What takes the place of [`Self::DEFAULT`] where memory is short, strongest first. OWASP recommends at least

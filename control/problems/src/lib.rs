@@ -22,4 +22,5 @@ pub use collect::{Coverage, PATH, collect};
 pub use inspection::{Inspection, problems};
 pub use machine::{Machine, Trouble};
 pub use problem::{ObjectName, Problem, Severity};
+pub use rules::backups::PASSPHRASE_FETCHED;
 pub use rules::credentials::TLS_SECRETS;

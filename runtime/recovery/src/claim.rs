@@ -11,13 +11,13 @@ use k8s_openapi::api::core::v1::{
 };
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use sampan_archive::{Encoder, MIN_RESERVE, Parser, Pruned};
-use sampan_backup::PartsReader;
 use sampan_volumes::data::{Outcome, PodName, Task, WORK};
 use sampan_volumes::directory::{Directory, Role};
 use sampan_volumes::{Binding, names, volume};
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::PartsReader;
 use crate::node::NodeClient;
 use crate::survey::Cursor;
 use crate::{ClaimName, RecoveryError, Saved, SavedClaim, Survey};

@@ -14,13 +14,18 @@ mod error;
 pub mod machine;
 mod node;
 mod part;
+mod reader;
 mod save;
+mod scheduled;
 mod select;
+mod shared;
 mod survey;
 mod versions;
 
 pub use error::RecoveryError;
 pub use part::{ClaimName, Part, SavedClaim};
+pub use reader::{PartsReader, SharedFiles};
 pub use save::Saver;
+pub use scheduled::{Room, Scheduled};
 pub use select::{Selection, bound_claims};
 pub use survey::{Saved, Survey, survey};

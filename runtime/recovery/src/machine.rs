@@ -7,7 +7,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use sampan_archive::{MIN_RESERVE, Parser, Pruned, Size, Staging, has_entries};
-use sampan_backup::PartsReader;
 use sampan_util::file;
 use sampan_volumes::{data, directory};
 use serde::{Deserialize, Serialize};
@@ -15,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::part::DIRECTORIES;
 use crate::survey::Cursor;
-use crate::{Part, RecoveryError, Saved, SavedClaim, Survey};
+use crate::{Part, PartsReader, RecoveryError, Saved, SavedClaim, Survey};
 use sampan_util::pipe::ChannelReader;
 
 /// The room for the database and its staged snapshot, as a multiple of that snapshot.
@@ -320,7 +319,7 @@ impl Staged {
 }
 
 /// Whether one of the server's directories has nothing of the user's. A first start leaves compiled code among the images.
-fn is_unused(directory: &Path) -> io::Result<bool> {
+pub(crate) fn is_unused(directory: &Path) -> io::Result<bool> {
     if !directory.ends_with("images") {
         return Ok(!has_entries(directory)?);
     }

@@ -32,6 +32,16 @@ impl NodeClient<'_> {
         RecoveryError::Node { node: self.name.to_owned(), why: why.into() }
     }
 
+    /// Whether the node responds now.
+    pub(crate) async fn is_reachable(&self) -> bool {
+        const TIMEOUT: Duration = Duration::from_secs(10);
+        let Ok(request) = Request::get(format!("/api/v1/nodes/{}/proxy/healthz", self.name)).body(Vec::new())
+        else {
+            return false;
+        };
+        matches!(tokio::time::timeout(TIMEOUT, self.client.request_text(request)).await, Ok(Ok(_)))
+    }
+
     /// Has the node do a task, and waits for its end.
     pub(crate) async fn run(&self, task: &Task) -> Result<Outcome, RecoveryError> {
         let mut attempt = 1;

@@ -8,10 +8,16 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaimSpec;
 use sampan_bundle::Digest;
 use serde::{Deserialize, Serialize};
 
-/// The directories of a server that a backup has, each with the names in it that count. No names stand for all.
+use crate::shared::Reference;
+
+/// The server's images, with the paths in their directory that count. A small machine may be unable to compile its code again, and
+/// the bundle that has brought it may be gone.
+pub(crate) const IMAGES: (&str, &[&str]) =
+    ("images", &["index.json", "index.copy.json", "blobs", "volumes", "compiled/key", "compiled/code"]);
+
+/// The directories of a server that a backup has, each with the paths in it that count. No paths stand for all.
 pub(crate) const DIRECTORIES: [(&str, &[&str]); 3] = [
-    // A small machine may be unable to compile its code again, and the bundle that has brought it may be gone.
-    ("images", &["index.json", "index.copy.json", "blobs", "volumes", "compiled/key", "compiled/code"]),
+    IMAGES,
     // Without its files, a server would prune the objects of these manifests.
     (sampan_manifests::DIRECTORY, &[]),
     ("static-pods", &[]),
@@ -85,9 +91,10 @@ impl fmt::Display for ClaimName {
 }
 
 impl Part {
-    /// Its description in a backup: a line with its name, and its JSON.
-    pub(crate) fn describe(&self) -> String {
-        format!("{self}\n{}", serde_json::json!(self))
+    /// Its description in a backup: a line with its name, one with the reference to its shared file if it has one, and its JSON.
+    pub(crate) fn describe(&self, shared: Option<&Reference>) -> String {
+        let reference = shared.map(|reference| format!("{}\n", serde_json::json!(reference)));
+        format!("{self}\n{}{}", reference.unwrap_or_default(), serde_json::json!(self))
     }
 
     /// The reverse of [`Self::describe`].

@@ -16,14 +16,15 @@ use sampan_util::error::chain;
 use tokio::sync::mpsc;
 
 use crate::node::{NodeClient, SILENCE_TIMEOUT};
-use crate::part::DIRECTORIES;
+use crate::part::{DIRECTORIES, IMAGES};
+use crate::shared::Reference;
 use crate::survey::Tally;
 use crate::versions::{self, Mismatch};
 use crate::{Part, RecoveryError, Saved, SavedClaim, Selection, bound_claims};
 use sampan_util::pipe::ChannelWriter;
 
 /// The bytes of a piece that is read from this machine's files.
-const PIECE: usize = 64 << 10;
+pub(crate) const PIECE: usize = 64 << 10;
 
 /// The source of a backup's parts, on a server.
 #[derive(Clone)]
@@ -35,6 +36,18 @@ pub struct Saver {
     /// The claims to save.
     pub selection: Selection,
 }
+
+/// Where the claims, the bundles and the images of a backup go.
+pub(crate) enum Placement {
+    /// Into the backup, except for these parts, which are in shared files.
+    Shared(Vec<(Part, Reference)>),
+    /// There is no place for them.
+    Nowhere,
+}
+
+/// Why a backup without a place for data is not sound.
+const NO_DESTINATION: &str = "claims and images are saved only to a destination that you name, with --snapshot-dir on another disk \
+    or with --snapshot-s3-bucket; --snapshot-without-data leaves them out on purpose";
 
 type Pieces = mpsc::Sender<Result<Piece, BackupError>>;
 
@@ -64,9 +77,20 @@ impl Saver {
         report: impl Fn(Saved) + Send + Sync + 'static,
     ) -> Parts {
         let versions = Box::pin(versions::at_rest(&self.client, &waiting)).await;
+        self.parts(versions, attempt, Placement::Shared(Vec::new()), report)
+    }
+
+    /// The parts for a snapshot that is taken next, with the Releases at these versions.
+    pub(crate) fn parts(
+        self,
+        versions: Result<DataVersions, kube::Error>,
+        attempt: Attempt,
+        placement: Placement,
+        report: impl Fn(Saved) + Send + Sync + 'static,
+    ) -> Parts {
         let (sender, mut pieces) = mpsc::channel(1);
         let work = async move {
-            if let Err(outdated) = self.produce(versions, attempt, &sender, &report).await {
+            if let Err(outdated) = self.produce(versions, attempt, placement, &sender, &report).await {
                 drop(sender.send(Err(outdated)).await);
             }
         };
@@ -79,21 +103,36 @@ impl Saver {
         &self,
         versions: Result<DataVersions, kube::Error>,
         attempt: Attempt,
+        placement: Placement,
         pieces: &Pieces,
         report: &(dyn Fn(Saved) + Send + Sync),
     ) -> Result<(), BackupError> {
         let listed = async { Ok((versions?, self.list().await?)) };
-        let (versions, parts, mut listing) = match listed.await {
+        let (versions, mut parts, mut listing) = match listed.await {
             Ok((versions, (parts, None))) => (versions, parts, Ok(())),
             Ok((versions, (parts, Some(mistake)))) => (versions, parts, Err(RecoveryError::Refused(mistake))),
             Err(error) => (DataVersions::new(), Vec::new(), Err(error)),
         };
+        let shared = match placement {
+            Placement::Shared(shared) => shared,
+            Placement::Nowhere => {
+                let is_small = |part: &Part| matches!(part, Part::Directory(name) if name != IMAGES.0);
+                let has_images = !crate::machine::is_unused(&self.data_dir.join(IMAGES.0)).unwrap_or(false);
+                if has_images || parts.iter().any(|part| !matches!(part, Part::Directory(_))) {
+                    listing = Err(RecoveryError::Refused(NO_DESTINATION.to_owned()));
+                }
+                parts.retain(is_small);
+                Vec::new()
+            }
+        };
         for part in [Part::Listing].into_iter().chain(parts) {
-            drop(pieces.send(Ok(Piece::Begin(part.describe().into()))).await);
+            let reference = shared.iter().find(|(other, _)| *other == part).map(|(_, reference)| reference);
+            drop(pieces.send(Ok(Piece::Begin(part.describe(reference).into()))).await);
             let mut output = Output { pieces, tally: Tally::new(part.clone()) };
             let written = match part {
                 Part::Listing => std::mem::replace(&mut listing, Ok(())),
                 Part::Claim(claim) => Box::pin(self.save_claim(&claim, &mut output)).await,
+                _ if reference.is_some() => Ok(()),
                 local => self.save_local(local, &mut output).await,
             };
             let mut saved = output.tally.finish(written.err().map(|error| chain(&error)));
@@ -131,7 +170,7 @@ impl Saver {
     }
 
     /// The parts to save, and what is wrong with the selection.
-    async fn list(&self) -> Result<(Vec<Part>, Option<String>), RecoveryError> {
+    pub(crate) async fn list(&self) -> Result<(Vec<Part>, Option<String>), RecoveryError> {
         let claims = Box::pin(bound_claims(&self.client)).await?;
         let mistake = self.selection.mistake(&claims);
         // Claims come first, so that they are as close to the snapshot's moment as can be.
@@ -184,7 +223,8 @@ impl Saver {
     }
 }
 
-fn write_local(
+/// Writes the bytes of a bundle or a directory of this machine. Blocks.
+pub(crate) fn write_local(
     data_dir: &std::path::Path,
     part: &Part,
     to: &mut dyn std::io::Write,

@@ -5,10 +5,10 @@ use std::io;
 
 use bytes::Bytes;
 use sampan_archive::{Parser, Report, Size, Unused};
-use sampan_backup::{PartsReader, Piece, Summary};
+use sampan_backup::{Piece, Summary};
 use sampan_util::bounded::ByteSize;
 
-use crate::{ClaimName, Part, RecoveryError, SavedClaim};
+use crate::{ClaimName, Part, PartsReader, RecoveryError, SavedClaim};
 
 /// A part of a backup, with its outcome.
 #[derive(Clone, Debug)]
@@ -147,7 +147,7 @@ impl Cursor {
 
     /// Skips to the bytes of a part that is still ahead.
     pub(crate) async fn seek(&mut self, wanted: &Part) -> Result<(), RecoveryError> {
-        while let Some(piece) = self.reader.next().await? {
+        while let Some(piece) = self.reader.next_in_backup().await? {
             if let Piece::Begin(description) = piece
                 && Part::parse(&description).is_ok_and(|part| part == *wanted)
             {
@@ -168,7 +168,7 @@ impl Cursor {
 
     /// Reads the rest. Only this tells that a card has returned the same bytes as the first time.
     pub(crate) async fn finish(mut self) -> Result<(), RecoveryError> {
-        while self.reader.next().await?.is_some() {}
+        while self.reader.next_in_backup().await?.is_some() {}
         if self.reader.into_summary()?.sha256 == self.sha256 { Ok(()) } else { Err(has_changed()) }
     }
 }

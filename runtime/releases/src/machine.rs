@@ -62,7 +62,8 @@ pub(crate) fn reserve_file(data_dir: &Path) -> PathBuf {
 }
 
 /// The bytes that must stay free on the data directory's disk, by what its node has last recorded.
-pub(crate) fn recorded_reserve(data_dir: &Path) -> u64 {
+#[must_use]
+pub fn recorded_reserve(data_dir: &Path) -> u64 {
     bounded::read_small_string(reserve_file(data_dir))
         .ok()
         .and_then(|text| text.parse().ok())

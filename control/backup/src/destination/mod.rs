@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
 use tokio::io::AsyncRead;
 
 pub use bucket::{Bucket, BucketLookup, BucketSettings, PlainHttp, UploadChecksum};
@@ -79,6 +81,32 @@ impl Location {
         match &self.destination {
             Destination::Directory(dir) => directory::read(dir, &self.name).await,
             Destination::Bucket(bucket) => bucket.read(&self.name).await,
+        }
+    }
+
+    /// Whether it is known to exist. Keys that may only write cannot tell.
+    pub async fn exists(&self) -> bool {
+        self.read_prefix(1).await.is_ok()
+    }
+
+    /// Writes a stream in the place of what is there. After an error, that stays as it was.
+    pub async fn replace(
+        &self,
+        mut stream: BoxStream<'_, Result<Bytes, BackupError>>,
+    ) -> Result<(), BackupError> {
+        let mut sink = self.create(Existing::Replace).await?;
+        let written = async {
+            while let Some(bytes) = stream.next().await {
+                sink.write(bytes?).await?;
+            }
+            Ok(())
+        };
+        match written.await {
+            Ok(()) => sink.commit().await,
+            Err(error) => {
+                sink.discard().await;
+                Err(error)
+            }
         }
     }
 

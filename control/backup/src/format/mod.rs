@@ -18,6 +18,8 @@
 //! [frames](sampan_archive::frame): first those of the snapshot, then those of the parts.
 //!
 //! Format 4 is format 3 in which frames may be [compressed](compress), and parts may end as [`Piece::Doubt`]. Format 3 is only read.
+//!
+//! Format 5 is format 4 whose header names [shared files](crate::shared_file) beside it, in which some of its parts are.
 
 mod compress;
 mod piece;
@@ -44,7 +46,9 @@ const MAGIC: &[u8; 16] = b"sampan backup\n\x1a\n";
 /// What a bare snapshot of the store begins with.
 const BARE_MAGIC: &[u8; 16] = b"sampan snapshot\n";
 /// The newest format.
-const FORMAT: u16 = 4;
+const FORMAT: u16 = 5;
+/// The one with compressed parts, all of which are in the file.
+const FORMAT_COMPRESSED: u16 = 4;
 /// The one with parts that are not compressed.
 const FORMAT_PARTS: u16 = 3;
 /// The one with private files, and without parts.
@@ -89,12 +93,16 @@ pub(crate) struct Header {
     /// Whether their frames may be compressed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) compressed: bool,
+    /// The IDs of the shared files that it needs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) shared: Vec<String>,
 }
 
 impl Header {
     fn format(&self) -> u16 {
         match (self.parts, self.private) {
-            (true, _) if self.compressed => FORMAT,
+            (true, _) if !self.shared.is_empty() => FORMAT,
+            (true, _) if self.compressed => FORMAT_COMPRESSED,
             (true, _) => FORMAT_PARTS,
             (false, Some(_)) => FORMAT_PRIVATE,
             (false, None) => FORMAT_PLAIN,

@@ -1,6 +1,7 @@
 //! Backups by schedule: when, how many are kept, and the task that makes them.
 
 mod catalog;
+mod flaws;
 mod plan;
 mod retain;
 mod runner;
@@ -12,9 +13,9 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use sampan_api::cron;
 
-pub use catalog::{Catalog, Stored};
+pub use catalog::{Catalog, Required, Stored, is_marked};
 pub use retain::Retention;
-pub use runner::{Clock, KeySource, Observer, Outcome, PartsSource, Runner};
+pub use runner::{Clock, KeySource, Observer, Outcome, PartsSource, Prepared, Runner};
 
 use crate::BackupError;
 

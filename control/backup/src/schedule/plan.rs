@@ -85,6 +85,44 @@ impl Progress {
     }
 }
 
+/// When to look whether an incomplete backup is worth repeating: soon at first, because nodes start within minutes of their server.
+#[derive(Clone, Debug)]
+pub(super) struct Repetitions {
+    saved: Duration,
+    checked: Duration,
+    count: u32,
+}
+
+impl Repetitions {
+    /// A part that fails although its node is there must not cost a backup at each look.
+    const MAX_COUNT: u32 = 4;
+    const MIN_PAUSE: Duration = Duration::from_secs(15);
+    const MAX_PAUSE: Duration = Duration::from_secs(600);
+
+    pub(super) fn new(at: Duration) -> Self {
+        Self { saved: at, checked: at, count: 0 }
+    }
+
+    /// The time until the next look; `None` if it is due, and then it counts as done.
+    pub(super) fn wait(&mut self, at: Duration) -> Option<Duration> {
+        if self.count >= Self::MAX_COUNT {
+            return Some(Duration::MAX);
+        }
+        let pause = (self.checked.saturating_sub(self.saved) / 4).clamp(Self::MIN_PAUSE, Self::MAX_PAUSE);
+        let left = (self.checked + pause).saturating_sub(at);
+        if !left.is_zero() {
+            return Some(left);
+        }
+        self.checked = at;
+        None
+    }
+
+    /// Counts a repetition.
+    pub(super) fn count(&mut self) {
+        self.count += 1;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

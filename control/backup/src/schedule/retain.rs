@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::str::FromStr;
 
-use super::Stored;
+use super::{Schedule, Stored};
 use crate::BackupError;
 
 /// How many backups are kept.
@@ -39,20 +39,29 @@ pub(super) struct Surplus<'a> {
 }
 
 /// Which of this cluster's backups can go if the newest `count` stay, oldest first. One that has a part which all newer ones lack
-/// stays too, so the last sound one always does.
+/// stays too, so the last sound one always does. One that was not sound, and was repeated for the same time of the schedule, does not count.
 ///
 /// The newer one has the higher revision, or, at the same revision, the later time: revisions never go back, but clocks do.
-pub(super) fn surplus(backups: &[Stored], count: NonZeroUsize) -> Vec<Surplus<'_>> {
+pub(super) fn surplus<'a>(
+    backups: &'a [Stored],
+    count: NonZeroUsize,
+    schedule: &Schedule,
+) -> Vec<Surplus<'a>> {
     let mut own: Vec<&Stored> = backups.iter().filter(|backup| backup.is_own).collect();
     own.sort_by_key(|backup| {
         std::cmp::Reverse((backup.listed.revision, backup.listed.time, &backup.listed.name))
     });
     let mut kept: Vec<&Stored> = Vec::new();
     let mut surplus = Vec::new();
-    for (position, backup) in own.into_iter().enumerate() {
-        match kept.iter().find(|newer| newer.lacks.is_subset(&backup.lacks)) {
-            Some(successor) if position >= count.get() => surplus.push(Surplus { backup, successor }),
-            _ => kept.push(backup),
+    for backup in own {
+        let has_all = |newer: &&&Stored| !backup.has_parts || newer.lacks.is_subset(&backup.lacks);
+        let is_repetition = |newer: &&&Stored| {
+            !backup.is_sound() && schedule.next(newer.listed.time) == schedule.next(backup.listed.time)
+        };
+        let is_too_old = kept.len() >= count.get();
+        match kept.iter().filter(has_all).find(|newer| is_too_old || is_repetition(newer)) {
+            Some(successor) => surplus.push(Surplus { backup, successor }),
+            None => kept.push(backup),
         }
     }
     surplus.reverse();
@@ -74,11 +83,14 @@ mod tests {
             revision: name.revision,
             size: 1,
         };
-        Stored { listed, is_own: true, lacks: lacks.chars().map(String::from).collect() }
+        Stored { listed, is_own: true, has_parts: true, lacks: lacks.chars().map(String::from).collect() }
     }
 
     fn deleted(backups: &[Stored], count: usize) -> Vec<Stored> {
-        surplus(backups, count.try_into().unwrap()).iter().map(|surplus| surplus.backup.clone()).collect()
+        surplus(backups, count.try_into().unwrap(), &"@daily".parse().unwrap())
+            .iter()
+            .map(|surplus| surplus.backup.clone())
+            .collect()
     }
 
     #[test]

@@ -1,12 +1,11 @@
 //! The task that makes backups by schedule, on the server that leads.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::future::BoxFuture;
-use futures::{StreamExt as _, TryStreamExt as _};
 use jiff::Timestamp;
 use sampan_store::Storage;
 use sampan_util::error::chain;
@@ -14,13 +13,13 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::catalog::{Catalog, mark_of, write_mark};
-use super::plan::{Progress, Step};
+use super::catalog::{Catalog, Required, line_of, mark_of};
+use super::flaws::{Flaw, Flaws};
+use super::plan::{Progress, Repetitions, Step};
 use super::retain::{Surplus, surplus};
 use super::{Retention, Schedule};
-use crate::format::Piece;
 use crate::save::{Attempt, Origin, Parts, SaveOptions, Seal, save_named};
-use crate::{BackupError, BackupName, Destination, Existing, KeyFiles, Location};
+use crate::{BackupError, BackupName, Destination, Existing, KeyFiles};
 
 /// After so many failed listings in a row, backups are made without one: keys that may only write never
 /// see the backups that there are.
@@ -29,8 +28,30 @@ const MAX_FAILED_LISTINGS: u32 = 3;
 /// Reads the cluster's private files; short, so it may block.
 pub type KeySource = Arc<dyn Fn() -> std::io::Result<KeyFiles> + Send + Sync>;
 
-/// Begins the parts of a backup. The snapshot is taken when it has returned.
-pub type PartsSource = Arc<dyn Fn(Attempt) -> BoxFuture<'static, Parts> + Send + Sync>;
+/// The parts of a backup whose snapshot is taken next.
+pub struct Prepared {
+    /// The parts.
+    pub parts: Parts,
+    /// The IDs of the shared files to which they refer, and which are at the destination already.
+    pub shared: Vec<String>,
+}
+
+/// The source of what backups carry after their snapshots.
+#[async_trait]
+pub trait PartsSource: Send + Sync {
+    /// Begins the parts of a backup. An error is its outcome.
+    async fn begin(&self, attempt: Attempt, destination: &Destination) -> Result<Prepared, BackupError>;
+
+    /// Whether one of the parts whose names were missing can be had now.
+    async fn has_returned(&self, _was_missing: &(dyn for<'a> Fn(&'a str) -> bool + Sync)) -> bool {
+        false
+    }
+
+    /// Whether it has written the shared file with this ID.
+    fn owns(&self, _id: &str) -> bool {
+        false
+    }
+}
 
 /// What has become of a scheduled backup.
 #[derive(Debug)]
@@ -85,7 +106,7 @@ pub struct Runner {
     /// Where the cluster's private files come from, each time, for sealed backups to carry.
     pub private: Option<KeySource>,
     /// What each backup carries after its snapshot.
-    pub parts: Option<PartsSource>,
+    pub parts: Option<Arc<dyn PartsSource>>,
     /// Gets the outcomes.
     pub observer: Arc<dyn Observer>,
     /// Whether this server leads.
@@ -130,11 +151,14 @@ struct DestinationSchedule<'a> {
     failed_listings: u32,
     /// Whether the last backup has failed for want of its disk, which costs nothing to check again.
     awaits_mount: bool,
+    /// What the newest backup lacks, if anything, and how often it was repeated for that.
+    incomplete: Option<(BTreeSet<String>, Repetitions)>,
 }
 
 impl<'a> DestinationSchedule<'a> {
     fn new(runner: &'a Runner, destination: &'a Destination, turn: &'a Mutex<()>) -> Self {
         let (leads, progress) = (runner.leads.clone(), Progress::default());
+        let required = Required { keys: runner.private.is_some(), parts: runner.parts.is_some() };
         Self {
             runner,
             destination,
@@ -142,9 +166,10 @@ impl<'a> DestinationSchedule<'a> {
             leads,
             progress,
             origin: Instant::now(),
-            catalog: Catalog::new(destination.clone(), runner.origin.cluster.clone()),
+            catalog: Catalog::new(destination.clone(), runner.origin.cluster.clone(), required),
             failed_listings: 0,
             awaits_mount: false,
+            incomplete: None,
         }
     }
 
@@ -159,7 +184,8 @@ impl<'a> DestinationSchedule<'a> {
                 Step::List => self.list_backups().await,
                 Step::Run => self.back_up().await,
                 Step::Wait(time) => {
-                    self.wait(time).await;
+                    let check = self.repeat_if_mendable().await;
+                    self.wait(time.min(check)).await;
                     if self.awaits_mount && self.runner.observer.admit(self.destination).await.is_ok() {
                         self.awaits_mount = false;
                         self.progress.recover();
@@ -183,6 +209,36 @@ impl<'a> DestinationSchedule<'a> {
         }
     }
 
+    /// Repeats an incomplete backup if a part that it lacks can be had now, as when its node was still starting. Returns when to ask again.
+    async fn repeat_if_mendable(&mut self) -> Duration {
+        let (Some(source), Some((lacks, repetitions))) = (&self.runner.parts, &mut self.incomplete) else {
+            return Duration::MAX;
+        };
+        if let Some(left) = repetitions.wait(self.origin.elapsed()) {
+            return left;
+        }
+        if source.has_returned(&|name| lacks.contains(&line_of(name))).await {
+            repetitions.count();
+            let repetitions = repetitions.clone();
+            // The schedule's progress stays as it is, so that the next backup comes at its time.
+            if self.attempt().await {
+                self.note_newest(repetitions).await;
+            }
+        }
+        Duration::ZERO
+    }
+
+    /// Notes what the newest backup lacks.
+    async fn note_newest(&mut self, repetitions: Repetitions) {
+        let all = self.catalog.list().await.unwrap_or_default();
+        let newest = all
+            .into_iter()
+            .filter(|backup| backup.is_own)
+            .max_by_key(|backup| (backup.listed.revision, backup.listed.time));
+        self.incomplete =
+            newest.filter(|newest| !newest.is_sound()).map(|newest| (newest.lacks, repetitions));
+    }
+
     async fn list_backups(&mut self) {
         let due = self.runner.observer.due(self.destination).await;
         let before_due = due.and_then(|due| due.checked_sub(jiff::SignedDuration::from_secs(1)).ok());
@@ -191,9 +247,13 @@ impl<'a> DestinationSchedule<'a> {
                 let newest = all.iter().filter(|backup| backup.is_own).map(|backup| backup.listed.time).max();
                 self.progress.record_newest(newest.or(before_due), self.now());
                 self.failed_listings = 0;
+                if all.iter().any(|backup| backup.is_own && !backup.is_sound()) {
+                    self.note_newest(Repetitions::new(self.origin.elapsed())).await;
+                }
             }
             Err(error) => {
-                self.fail("failed to list backups", &error);
+                self.warn("failed to list backups", &error);
+                self.progress.fail(self.origin.elapsed());
                 self.failed_listings += 1;
                 if self.failed_listings >= MAX_FAILED_LISTINGS {
                     self.progress.record_newest(before_due, self.now());
@@ -204,28 +264,42 @@ impl<'a> DestinationSchedule<'a> {
     }
 
     async fn back_up(&mut self) {
+        let begun = self.now();
+        if self.attempt().await {
+            self.progress.succeed(begun, self.origin.elapsed());
+            if self.runner.parts.is_some() {
+                self.note_newest(Repetitions::new(self.origin.elapsed())).await;
+            }
+        } else {
+            self.progress.fail(self.origin.elapsed());
+            self.incomplete = None;
+        }
+    }
+
+    /// Makes a backup, deletes old ones and reports the outcome. Returns whether there is a new one.
+    async fn attempt(&mut self) -> bool {
         let _turn = if self.runner.parts.is_some() { Some(self.turn.lock().await) } else { None };
         let begun = self.now();
         let outcome = match Box::pin(self.save_with_room()).await {
             Ok(saved) => {
-                self.progress.succeed(begun, self.origin.elapsed());
                 if let Err(error) = self.prune().await {
                     tracing::warn!(place = %self.destination, error = chain(&error), "failed to delete old backups");
                 }
                 saved
             }
             Err(error) => {
-                self.fail("the backup failed", &error);
+                self.warn("the backup failed", &error);
                 Outcome::Failed(error)
             }
         };
+        let is_saved = matches!(outcome, Outcome::Saved { .. });
         self.awaits_mount = matches!(outcome, Outcome::Failed(BackupError::NotMounted { .. }));
         self.runner.observer.record(self.destination, begun, outcome).await;
+        is_saved
     }
 
-    fn fail(&mut self, what: &str, error: &BackupError) {
+    fn warn(&self, what: &str, error: &BackupError) {
         tracing::warn!(place = %self.destination, error = chain(error), "{what}; retrying");
-        self.progress.fail(self.origin.elapsed());
     }
 
     /// Saves a backup. On a full disk, older ones give way to it.
@@ -291,7 +365,9 @@ impl<'a> DestinationSchedule<'a> {
     /// Deletes the oldest backup that a newer one replaces, or that one if it is damaged. Returns whether there was one.
     async fn delete_oldest(&mut self) -> bool {
         let all = self.catalog.list().await.unwrap_or_default();
-        let Some(Surplus { backup, successor }) = surplus(&all, NonZeroUsize::MIN).first().copied() else {
+        let Some(Surplus { backup, successor }) =
+            surplus(&all, NonZeroUsize::MIN, &self.runner.schedule).first().copied()
+        else {
             return false;
         };
         // A stick may have damaged the one that is about to be the last.
@@ -325,9 +401,12 @@ impl<'a> DestinationSchedule<'a> {
         // Never without a seal.
         let private = private.as_ref().filter(|_| seal.is_some()).map(read).transpose()?;
         let flaws = Arc::new(Flaws::default());
-        let parts = match &self.runner.parts {
-            Some(source) => Some(Arc::clone(&flaws).follow(source(attempt).await)),
-            None => None,
+        let (parts, shared) = match &self.runner.parts {
+            Some(source) => {
+                let Prepared { parts, shared } = source.begin(attempt, self.destination).await?;
+                (Some(Arc::clone(&flaws).follow(parts)), shared)
+            }
+            None => (None, Vec::new()),
         };
         // The source of the parts may have waited for minutes.
         let created = self.now();
@@ -338,6 +417,7 @@ impl<'a> DestinationSchedule<'a> {
             private,
             // The same second and revision: the same backup.
             existing: Existing::Replace,
+            shared,
         };
         let name = |revision| {
             let name = BackupName::new(&origin.node, created, revision).to_string();
@@ -362,60 +442,13 @@ impl<'a> DestinationSchedule<'a> {
 
     async fn prune(&mut self) -> Result<(), BackupError> {
         let all = self.catalog.list().await?;
-        for Surplus { backup, .. } in surplus(&all, self.runner.retention.count) {
+        for Surplus { backup, .. } in surplus(&all, self.runner.retention.count, &self.runner.schedule) {
             self.catalog.delete(&backup.listed.name).await?;
         }
-        Ok(())
-    }
-}
-
-/// The parts of one backup that are missing or in doubt.
-#[derive(Default)]
-struct Flaws {
-    /// The backup, once its revision is known.
-    backup: OnceLock<Location>,
-    found: parking_lot::Mutex<Vec<Flaw>>,
-}
-
-struct Flaw {
-    part: String,
-    why: String,
-    is_missing: bool,
-}
-
-impl Flaw {
-    /// What a backup lacks by it: a sound copy of the part, and perhaps any copy. The last one of each must stay.
-    fn lacks(&self) -> Vec<String> {
-        let any = self.is_missing.then(|| self.part.clone());
-        [format!("{}\nsound", self.part)].into_iter().chain(any).collect()
-    }
-}
-
-impl Flaws {
-    /// Collects them as the parts pass, and writes the backup's mark after the last one.
-    fn follow(self: Arc<Self>, parts: Parts) -> Parts {
-        let flaws = Arc::clone(&self);
-        let mut current = String::new();
-        let collect = move |piece: &Piece| match piece {
-            Piece::Begin(description) => {
-                let name = description.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                current = String::from_utf8_lossy(name).into_owned();
-            }
-            Piece::Failure(why) => {
-                flaws.found.lock().push(Flaw { part: current.clone(), why: why.clone(), is_missing: true })
-            }
-            Piece::Doubt(why) => {
-                flaws.found.lock().push(Flaw { part: current.clone(), why: why.clone(), is_missing: false })
-            }
-            Piece::Data(_) | Piece::End => {}
-        };
-        let mark = async move {
-            let names: Vec<String> = self.found.lock().iter().flat_map(Flaw::lacks).collect();
-            match self.backup.get() {
-                Some(backup) if !names.is_empty() => write_mark(backup, &names).await.err().map(Err),
-                _ => None,
-            }
-        };
-        parts.inspect_ok(collect).chain(futures::stream::once(mark).filter_map(std::future::ready)).boxed()
+        // A backup that has failed may have left some.
+        match &self.runner.parts {
+            Some(source) => self.catalog.delete_shared(&|id| source.owns(id)).await,
+            None => Ok(()),
+        }
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use sampan_backup::{
-    Attempt, BackupError, Destination, Listed, Location, Observer, Origin, Outcome, Parts, Piece, Runner,
-    SaveOptions, list, save, status,
+    Attempt, BackupError, Catalog, Destination, Listed, Location, Observer, Origin, Outcome, PartsSource,
+    Piece, Prepared, Required, Runner, SaveOptions, list, save, shared_file, status,
 };
 use sampan_store::Storage;
 use tokio::sync::watch;
@@ -37,10 +37,44 @@ impl Observer for Outcomes {
     }
 }
 
-/// A claim that ends in this way.
-fn claim(end: Result<Piece, BackupError>) -> futures::future::BoxFuture<'static, Parts> {
-    let parts: Parts = Box::pin(futures::stream::iter([Ok(Piece::Begin("claim".into())), end]));
-    Box::pin(std::future::ready(parts))
+/// A source with one claim, which ends as a function says.
+struct Claim<F>(F);
+
+#[async_trait::async_trait]
+impl<F: Fn(Attempt) -> Result<Piece, BackupError> + Send + Sync> PartsSource for Claim<F> {
+    async fn begin(&self, attempt: Attempt, _: &Destination) -> Result<Prepared, BackupError> {
+        let parts = Box::pin(futures::stream::iter([Ok(Piece::Begin("claim".into())), self.0(attempt)]));
+        Ok(Prepared { parts, shared: Vec::new() })
+    }
+
+    async fn has_returned(&self, was_missing: &(dyn for<'a> Fn(&'a str) -> bool + Sync)) -> bool {
+        was_missing("claim") && matches!(self.0(Attempt::Last), Ok(Piece::End))
+    }
+}
+
+fn claim(
+    end: impl Fn(Attempt) -> Result<Piece, BackupError> + Send + Sync + 'static,
+) -> Arc<dyn PartsSource> {
+    Arc::new(Claim(end))
+}
+
+/// A source whose backups need the shared file with the ID that a channel has.
+struct Sharing(watch::Receiver<&'static str>);
+
+#[async_trait::async_trait]
+impl PartsSource for Sharing {
+    async fn begin(&self, _: Attempt, destination: &Destination) -> Result<Prepared, BackupError> {
+        let id = *self.0.borrow();
+        destination
+            .at(shared_file::name(id))
+            .replace(Box::pin(futures::stream::iter([Ok("bundle".into())])))
+            .await?;
+        Ok(Prepared { parts: Box::pin(futures::stream::empty()), shared: vec![id.to_owned()] })
+    }
+
+    fn owns(&self, id: &str) -> bool {
+        id != "foreign"
+    }
 }
 
 /// A runner whose wall clock begins on 21 November 2026 and goes with tokio's, which is paused.
@@ -99,9 +133,8 @@ async fn the_last_complete_backup_outlasts_the_retention() {
     let destination = directory(dir.path());
     let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), destination.clone(), "0 */6 * * *");
     let (is_offline, offline) = watch::channel(false);
-    runner.parts = Some(Arc::new(move |_| {
-        let end = if *offline.borrow() { Piece::Failure("offline".to_owned()) } else { Piece::End };
-        claim(Ok(end))
+    runner.parts = Some(claim(move |_| {
+        Ok(if *offline.borrow() { Piece::Failure("offline".to_owned()) } else { Piece::End })
     }));
     let _cancel = start(runner);
     hours(13).await;
@@ -114,12 +147,68 @@ async fn the_last_complete_backup_outlasts_the_retention() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backup_is_repeated_when_a_missing_claim_returns_and_costs_no_older_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let destination = directory(dir.path());
+    let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), destination.clone(), "0 */6 * * *");
+    let (set_end, end) = watch::channel(Piece::End);
+    runner.parts = Some(claim(move |_| Ok(end.borrow().clone())));
+    let _cancel = start(runner);
+    hours(13).await;
+    set_end.send_replace(Piece::Failure("starting".to_owned()));
+    hours(5).await;
+    assert_eq!(times(&destination).await, ["21 06:00", "21 12:00", "21 18:00"]);
+    set_end.send_replace(Piece::End);
+    hours(1).await;
+    let mut catalog =
+        Catalog::new(destination.clone(), origin().cluster, Required { keys: false, parts: true });
+    let all = catalog.list().await.unwrap();
+    assert!(all.len() == 3 && all.iter().all(|backup| backup.is_sound()), "{all:?}");
+    assert_eq!(times(&destination).await[..2], ["21 06:00", "21 12:00"]);
+    hours(5).await;
+    assert_eq!(times(&destination).await[2], "22 00:00");
+
+    let mut with_keys = Catalog::new(destination, origin().cluster, Required { keys: true, parts: true });
+    assert!(!with_keys.list().await.unwrap()[0].is_sound());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_file_stays_as_long_as_a_backup_needs_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let destination = directory(dir.path());
+    let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), destination.clone(), "@hourly");
+    let (set_id, id) = watch::channel("1");
+    runner.parts = Some(Arc::new(Sharing(id)));
+    for id in ["foreign", "orphan"] {
+        std::fs::write(dir.path().join(shared_file::name(id)), "bundle").unwrap();
+    }
+    let shared = || {
+        Vec::from_iter(names(dir.path()).iter().filter_map(|name| shared_file::id(name)).map(str::to_owned))
+    };
+    let _cancel = start(runner);
+    hours(1).await;
+    let first = list(&destination).await.unwrap().remove(0).name;
+    std::fs::rename(dir.path().join(first), dir.path().join("kept")).unwrap();
+    for id in ["2", "3", "3"] {
+        set_id.send_replace(id);
+        hours(1).await;
+    }
+    assert_eq!(shared(), ["1", "2", "3", "foreign"]);
+    hours(1).await;
+    assert_eq!(shared(), ["1", "3", "foreign"]);
+
+    std::fs::remove_file(dir.path().join(shared_file::name("3"))).unwrap();
+    let mut catalog = Catalog::new(destination, origin().cluster, Required { keys: false, parts: true });
+    assert!(!catalog.list().await.unwrap()[0].is_sound());
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_last_copy_of_a_claim_stays_even_if_it_is_in_doubt() {
     let dir = tempfile::tempdir().unwrap();
     let destination = directory(dir.path());
     let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), destination.clone(), "0 */6 * * *");
     let (set_end, end) = watch::channel(Piece::Doubt("it was changed".to_owned()));
-    runner.parts = Some(Arc::new(move |_| claim(Ok(end.borrow().clone()))));
+    runner.parts = Some(claim(move |_| Ok(end.borrow().clone())));
     let _cancel = start(runner);
     hours(13).await;
     set_end.send_replace(Piece::Failure("offline".to_owned()));
@@ -133,9 +222,9 @@ async fn a_backup_that_updates_keep_overtaking_is_saved_in_doubt() {
     let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), directory(dir.path()), "0 */6 * * *");
     let outcomes = Arc::new(Outcomes::default());
     runner.observer = outcomes.clone();
-    runner.parts = Some(Arc::new(|attempt| match attempt {
-        Attempt::Repeatable => claim(Err(BackupError::Outdated { why: "an update".to_owned() })),
-        Attempt::Last => claim(Ok(Piece::Doubt("an update".to_owned()))),
+    runner.parts = Some(claim(|attempt| match attempt {
+        Attempt::Repeatable => Err(BackupError::Outdated { why: "an update".to_owned() }),
+        Attempt::Last => Ok(Piece::Doubt("an update".to_owned())),
     }));
     let _cancel = start(runner);
     hours(7).await;
@@ -149,9 +238,9 @@ async fn on_a_full_disk_old_backups_give_way_but_never_the_last_one() {
     let (mut runner, _leads) = runner(Arc::new(store(10, 100).await), destination.clone(), "0 */6 * * *");
     let (set_room, room) = watch::channel(2);
     let path = dir.path().to_owned();
-    runner.parts = Some(Arc::new(move |_| match names(&path).len() < *room.borrow() {
-        true => claim(Ok(Piece::End)),
-        false => claim(Err(BackupError::NoSpace { at: "the stick".to_owned() })),
+    runner.parts = Some(claim(move |_| match names(&path).len() < *room.borrow() {
+        true => Ok(Piece::End),
+        false => Err(BackupError::NoSpace { at: "the stick".to_owned() }),
     }));
     let _cancel = start(runner);
     hours(19).await;

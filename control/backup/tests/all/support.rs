@@ -71,6 +71,7 @@ pub(crate) fn options() -> SaveOptions {
         seal: None,
         private: None,
         existing: Existing::Refuse,
+        shared: Vec::new(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Scheduled backups that fail, lack data, or are late.
+//! Scheduled backups that fail, lack data or are late, and those whose passphrase only the machine has.
 
 use jiff::SignedDuration;
 use sampan_api::phases::SnapshotReason;
@@ -12,18 +12,41 @@ use crate::{Inspection, Problem};
 /// How long after its time a backup may end.
 const GRACE: SignedDuration = SignedDuration::from_hours(1);
 
+/// The annotation of a `SnapshotSchedule` with the ID of the passphrase that its owner has fetched.
+pub const PASSPHRASE_FETCHED: &str = "sampan.dev/passphrase-fetched";
+
 pub(crate) fn schedule(inspection: &mut Inspection, schedule: &Value) {
+    passphrase(inspection, schedule);
+    outcome(inspection, schedule);
+}
+
+fn passphrase(inspection: &mut Inspection, schedule: &Value) {
+    let id = text(schedule, "/status/passphraseId");
+    let fetched = schedule.pointer("/metadata/annotations").and_then(|all| all.get(PASSPHRASE_FETCHED));
+    if id.is_empty() || fetched.and_then(Value::as_str) == Some(id) {
+        return;
+    }
+    let destination = text(schedule, "/status/destination");
+    let message = format!(
+        "a new machine needs the passphrase of the backups in {destination}, and nobody has fetched it"
+    );
+    let cure = "run 'sampan snapshot passphrase' on a server, and keep what it prints away from that machine";
+    let found = problem(name_of(schedule), Warning, "BackupPassphraseNotFetched", message, cure.to_owned());
+    inspection.report(found, Relation::None);
+}
+
+fn outcome(inspection: &mut Inspection, schedule: &Value) {
     let destination = text(schedule, "/status/destination");
     let (reason, since, what, cure) = if let Some(ready) = condition_with(schedule, "Ready", "False") {
         let (reason, what, cure) = match text(ready, "/reason").parse().unwrap_or_default() {
             SnapshotReason::Incomplete => (
                 "BackupIncomplete",
                 "is not sound",
-                "bring back a node that is away, or stop what writes to a claim from outside its pods; the next backup tries again",
+                "name a destination if there is none, bring back a node that is away, or stop what writes to a claim from outside its pods",
             ),
             SnapshotReason::Missing => (
                 "BackupMissing",
-                "is gone",
+                "is missing",
                 "the next one ends this; 'sampan snapshot save' covers the time until then",
             ),
             SnapshotReason::NotMounted => (

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use sampan_recovery::{ClaimName, RecoveryError, claim};
 
 use crate::operations::snapshot::data::{client, label};
-use crate::operations::snapshot::{SnapshotRef, restore, runtime, save, status};
+use crate::operations::snapshot::{Outcome, SnapshotRef, passphrase, restore, runtime, save, status};
 use crate::owner;
 use sampan_base::error::CommandError;
 use sampan_base::output::{print, print_notice, warn};
@@ -16,43 +16,56 @@ use sampan_dev::clusters::target;
 use sampan_dev::selected_dir;
 use sampan_roles::server::staged_restore::explain;
 
-/// The exit code of a snapshot that was saved without some of its data.
-const INCOMPLETE: u8 = 3;
+/// The exit code of a snapshot that is not sound.
+const UNSOUND: u8 = 3;
 
 pub(super) fn run(args: SnapshotArgs) -> Result<ExitCode, CommandError> {
-    let text = match args.command {
+    let outcome = match args.command {
         SnapshotCommand::Save { destination, force, passphrase_file, without_keys, contents, s3, data } => {
             let one = SnapshotRef::new(&destination, &s3, passphrase_file)?;
-            let saved = runtime()?.block_on(async {
+            runtime()?.block_on(async {
                 let server = super::admin::server_client(Access::Read, data.data_dir, "snapshots")?;
                 save(&one, force, !without_keys, &contents, server, &print_notice).await
-            })?;
-            print(&saved.description);
-            saved.warnings.iter().chain(&saved.shortfall).for_each(|text| warn(text));
-            return Ok(if saved.shortfall.is_some() {
-                ExitCode::from(INCOMPLETE)
-            } else {
-                ExitCode::SUCCESS
-            });
+            })?
         }
-        SnapshotCommand::Status { source, passphrase_file, s3 } => {
-            let one = SnapshotRef::new(&source, &s3, passphrase_file)?.open()?;
-            runtime()?.block_on(status(&one))?
+        SnapshotCommand::Passphrase { data } => {
+            let (passphrase, warning) =
+                runtime()?.block_on(passphrase(&selected_dir::existing(data.data_dir)?))?;
+            Outcome {
+                description: format!("{}\n", passphrase.reveal()),
+                warnings: Vec::from_iter(warning),
+                shortfall: None,
+            }
+        }
+        SnapshotCommand::Status { source, passphrase_file, s3, data } => {
+            let mut one = SnapshotRef::new(&source, &s3, passphrase_file)?.open()?;
+            runtime()?.block_on(async {
+                one.unlock(selected_dir::existing(data.data_dir).ok().as_deref()).await;
+                status(&one).await
+            })?
         }
         SnapshotCommand::Restore { source, passphrase_file, on_other_keys, contents, s3, data } => {
-            let one = SnapshotRef::new(&source, &s3, passphrase_file)?.open()?;
+            let mut one = SnapshotRef::new(&source, &s3, passphrase_file)?.open()?;
+            let own_dir = selected_dir::existing(data.data_dir.clone()).ok();
             if let Some(claim) = &contents.claim {
-                return runtime()?.block_on(restore_claim(&one, claim, &contents, data.data_dir));
+                return runtime()?.block_on(async {
+                    one.unlock(own_dir.as_deref()).await;
+                    restore_claim(&one, claim, &contents, data.data_dir).await
+                });
             }
             let selected = target::data_dir(ClusterAccess::DataDir, Access::Change, data.data_dir.clone())?;
             if selected.is_some() {
                 owner::become_owner(&selected_dir::selected_or_default(Access::Change, data.data_dir)?)?;
             }
-            runtime()?.block_on(restore(&one, on_other_keys, &contents, selected, &target::announce))?
+            runtime()?.block_on(async {
+                one.unlock(own_dir.as_deref()).await;
+                restore(&one, on_other_keys, &contents, selected, &target::announce).await
+            })?
         }
     };
-    print(&text);
-    Ok(ExitCode::SUCCESS)
+    print(&outcome.description);
+    outcome.warnings.iter().chain(&outcome.shortfall).for_each(|text| warn(text));
+    Ok(if outcome.shortfall.is_some() { ExitCode::from(UNSOUND) } else { ExitCode::SUCCESS })
 }
 
 /// `sampan snapshot restore --claim`
@@ -68,13 +81,15 @@ async fn restore_claim(
     let failed = |error| explain(&format!("the claim {name} was not restored"), error);
     let survey = one.survey().await?;
     let (saved, _) = claim::find(&survey, &name).map_err(failed)?;
+    let mut exit_code = ExitCode::SUCCESS;
     if let Some(doubt) = &saved.doubt {
         warn(&format!("the saved claim {name} may not work: {doubt}"));
+        exit_code = ExitCode::from(UNSOUND);
     }
     if let Some(output) = &args.output {
         claim::extract(&survey, saved, one.parts().await?, output).await.map_err(failed)?;
         print(&format!("claim {name} is in {}\n", output.display()));
-        return Ok(ExitCode::SUCCESS);
+        return Ok(exit_code);
     }
     let restore = claim::Restore {
         client: &client(Access::Change, data_dir)?,
@@ -90,5 +105,5 @@ async fn restore_claim(
         }
         restored => restored.map_err(failed)?,
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code)
 }

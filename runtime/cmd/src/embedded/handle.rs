@@ -135,9 +135,8 @@ impl Handle {
         .await
     }
 
-    /// Saves a server's objects and the data of its claims in a new file, as `sampan snapshot save --with-data` does. With a
-    /// passphrase it is encrypted and has the cluster's keys; without, only this cluster can restore it. Returns warnings
-    /// about what it leaves out.
+    /// Saves a server's objects, keys and claims in a new file, as `sampan snapshot save` does. Without a passphrase it has
+    /// [the cluster's own](Self::snapshot_passphrase). Returns warnings.
     ///
     /// # Errors
     /// [`Error::Operation`], also if the file was written but lacks a sound copy of some data.
@@ -150,13 +149,28 @@ impl Handle {
             {
                 return Err(CommandError::new("only a server has snapshots; see Builder::server"));
             }
-            let contents =
-                SaveDataArgs { with_data: true, claim_namespace: Vec::new(), claim_selector: None };
+            let contents = SaveDataArgs::default();
             let saved = snapshot::runtime()?.block_on(async {
                 snapshot::save(&one, false, true, &contents, admin_client::client(Some(data_dir))?, &log)
                     .await
             })?;
             saved.shortfall.map_or(Ok(saved.warnings), |shortfall| Err(CommandError::new(shortfall)))
+        })
+        .await
+    }
+
+    /// The passphrase with which this cluster encrypts its snapshots if it is given none, as `sampan snapshot passphrase` prints it.
+    /// A new or a reset device needs it, so the owner must keep it. The list of problems stops asking for that.
+    ///
+    /// # Errors
+    /// [`Error::Operation`] on an agent.
+    pub async fn snapshot_passphrase(&self) -> Result<String, Error> {
+        let data_dir = self.node().data_dir.clone();
+        blocking::run(move || {
+            CONTROL_PLANE.require("a snapshot")?;
+            let (passphrase, warning) = snapshot::runtime()?.block_on(snapshot::passphrase(&data_dir))?;
+            warning.iter().for_each(|warning| log(warning));
+            Ok(passphrase.reveal().to_owned())
         })
         .await
     }

@@ -138,12 +138,11 @@ impl Builder {
     /// moved aside. Returns what `sampan snapshot restore` prints, with its warnings.
     ///
     /// # Errors
-    /// [`Error::Options`], or [`Error::Operation`] if, for example, the file is damaged or the passphrase is wrong.
+    /// [`Error::Options`], or [`Error::Operation`] if, for example, the file is damaged or the passphrase is wrong. Also if it was
+    /// restored, but lacks a sound copy of some data.
     pub async fn restore_snapshot(&self, file: &Path, passphrase: Option<&str>) -> Result<String, Error> {
         let node = self.role().map_err(|error| Error::Options(error.into()))?.node().clone();
         let one = handle::snapshot_file(file, passphrase)?;
-        // Only a snapshot with a passphrase has keys.
-        let on_other_keys = passphrase.map(|_| OnOtherKeys::Replace);
         blocking::run(move || {
             CONTROL_PLANE.require("a snapshot")?;
             for directory in [&node.data_dir, &node.storage_dir] {
@@ -159,9 +158,13 @@ impl Builder {
                 node: None,
                 output: None,
             };
-            let one = one.open()?;
-            let restoring = snapshot::restore(&one, on_other_keys, &options, Some(node.data_dir), &|_| {});
-            snapshot::runtime()?.block_on(restoring)
+            let mut one = one.open()?;
+            let restored = snapshot::runtime()?.block_on(async {
+                one.unlock(Some(&node.data_dir)).await;
+                let on_other_keys = one.has_keys().await.then_some(OnOtherKeys::Replace);
+                snapshot::restore(&one, on_other_keys, &options, Some(node.data_dir), &|_| {}).await
+            })?;
+            restored.shortfall.map_or(Ok(restored.description), |shortfall| Err(CommandError::new(shortfall)))
         })
         .await
     }

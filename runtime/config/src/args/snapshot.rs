@@ -16,30 +16,40 @@ pub struct SnapshotTargetArgs {
     /// [default: 5]
     #[arg(long, value_name = "COUNT")]
     pub snapshot_retention: Option<String>,
-    /// Directory for scheduled snapshots [default: snapshots in the data directory]
+    /// Directory for scheduled snapshots, best on another disk [default: snapshots in the data directory, without claims and images]
     #[arg(long, value_name = "DIR")]
     pub snapshot_dir: Option<PathBuf>,
-    /// Encrypt snapshots with the passphrase in this file
+    /// Encrypt snapshots with the passphrase in this file [default: the one that 'sampan snapshot passphrase' prints]
     #[arg(long, value_name = "FILE")]
     pub snapshot_passphrase_file: Option<PathBuf>,
-    /// Leave the cluster's keys out of encrypted snapshots, which contain them otherwise
-    #[arg(long, requires = "snapshot_passphrase_file")]
+    /// Leave the cluster's keys out of scheduled snapshots
+    #[arg(long)]
     pub snapshot_without_keys: bool,
-    /// Add the data of claims, and the bundles and images of this server, to scheduled snapshots; this needs
-    /// --snapshot-dir or a bucket
-    #[arg(long, requires = "snapshot_schedule")]
+    /// Leave claims, bundles and images out of scheduled snapshots
+    #[arg(long)]
+    pub snapshot_without_data: bool,
+    /// Save claims, bundles and images in scheduled snapshots, which is the default
+    #[arg(long, conflicts_with = "snapshot_without_data")]
     pub snapshot_with_data: bool,
     /// Save only the claims in this namespace; repeatable [default: all]
-    #[arg(long, value_name = "NAMESPACE", requires = "snapshot_with_data")]
+    #[arg(long, value_name = "NAMESPACE", conflicts_with = "snapshot_without_data")]
     pub snapshot_claim_namespace: Vec<String>,
     /// Save only the claims whose labels match this selector [default: all]
-    #[arg(long, value_name = "SELECTOR", requires = "snapshot_with_data")]
+    #[arg(long, value_name = "SELECTOR", conflicts_with = "snapshot_without_data")]
     pub snapshot_claim_selector: Option<String>,
     /// If the database is damaged and this is the only server, restore the newest intact snapshot at the start
     #[arg(long)]
     pub snapshot_auto_restore: bool,
     #[command(flatten)]
     pub s3: S3Args,
+}
+
+impl SnapshotTargetArgs {
+    /// Whether the user has named a place for snapshots.
+    #[must_use]
+    pub fn has_destination(&self) -> bool {
+        self.snapshot_dir.is_some() || self.s3.snapshot_s3_bucket.is_some()
+    }
 }
 
 /// The position of the bucket's name in requests.
@@ -108,19 +118,18 @@ pub struct SnapshotArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save the running cluster's state at one revision; with --with-data, also its claims, bundles and images.
+    /// Save the running cluster with its keys, claims, bundles and images; the exit code is 3 if the snapshot is not sound.
     Save {
         /// The file to write, or s3://BUCKET/NAME.
         destination: String,
         /// Overwrite the file if it exists
         #[arg(long)]
         force: bool,
-        /// Encrypt the snapshot with the passphrase in this file; it then contains the cluster's keys: its
-        /// CAs, and the keys that encrypt secrets
+        /// Encrypt the snapshot with the passphrase in this file [default: the one that 'sampan snapshot passphrase' prints]
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
-        /// Leave the cluster's keys out of an encrypted snapshot
-        #[arg(long, requires = "passphrase_file")]
+        /// Leave out the cluster's keys: its CAs, and the keys that encrypt Secrets
+        #[arg(long)]
         without_keys: bool,
         #[command(flatten)]
         contents: SaveDataArgs,
@@ -129,15 +138,22 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         data: DataDirArgs,
     },
-    /// Check a snapshot, and print its revision, number of keys, size and hash.
+    /// Print the passphrase with which this cluster encrypts its snapshots if you give none. Keep it away from the machine.
+    Passphrase {
+        #[command(flatten)]
+        data: DataDirArgs,
+    },
+    /// Check and describe a snapshot; the exit code is 3 if it is not sound.
     Status {
         /// The snapshot: a file, or s3://BUCKET/NAME.
         source: String,
-        /// File with the passphrase of an encrypted snapshot
+        /// File with the snapshot's passphrase [default: the passphrase of the cluster on this machine]
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
         #[command(flatten)]
         s3: S3Args,
+        #[command(flatten)]
+        data: DataDirArgs,
     },
     /// Replace the database by a snapshot's state, as a new cluster of this server alone; the old database is moved
     /// aside, and the server must be stopped. Keys in an encrypted snapshot are restored to an empty directory. With --claim,
@@ -145,7 +161,7 @@ pub enum SnapshotCommand {
     Restore {
         /// The snapshot: a file, or s3://BUCKET/NAME.
         source: String,
-        /// File with the passphrase of an encrypted snapshot
+        /// File with the snapshot's passphrase [default: the passphrase of the cluster on this machine]
         #[arg(long, value_name = "FILE")]
         passphrase_file: Option<PathBuf>,
         /// What to do if the keys here differ from the snapshot's [default: restore nothing]
@@ -161,16 +177,19 @@ pub enum SnapshotCommand {
 }
 
 /// What `sampan snapshot save` adds to the cluster's state.
-#[derive(Args, Debug, Clone)]
+#[derive(Args, Debug, Clone, Default)]
 pub struct SaveDataArgs {
-    /// Add the data of claims, and the bundles and images of this server; the exit code is 3 if something is missing
+    /// Leave out claims, bundles and images
     #[arg(long)]
+    pub without_data: bool,
+    /// Save claims, bundles and images, which is the default
+    #[arg(long, conflicts_with = "without_data")]
     pub with_data: bool,
     /// Save only the claims in this namespace; repeatable [default: all]
-    #[arg(long, value_name = "NAMESPACE", requires = "with_data")]
+    #[arg(long, value_name = "NAMESPACE", conflicts_with = "without_data")]
     pub claim_namespace: Vec<String>,
     /// Save only the claims whose labels match this selector [default: all]
-    #[arg(long, value_name = "SELECTOR", requires = "with_data")]
+    #[arg(long, value_name = "SELECTOR", conflicts_with = "without_data")]
     pub claim_selector: Option<String>,
 }
 

@@ -125,6 +125,7 @@ fn backups() {
         seal: None,
         private: None,
         existing: Existing::Refuse,
+        shared: Vec::new(),
     };
     runtime
         .block_on(sampan_backup::save_stream(&snapshot()[..], &Location::file(&file).unwrap(), &options))

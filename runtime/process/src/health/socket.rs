@@ -127,6 +127,7 @@ async fn save_snapshot(Reporter { settings, health, .. }: &Reporter) -> Response
         seal: None,
         private: None,
         existing: Existing::Replace,
+        shared: Vec::new(),
     };
     let location =
         Location::file(&Directory::new(&settings.data_dir).snapshot()).map_err(|error| chain(&error))?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use sampan_apiserver::{ApiServer, UserInfo};
-use sampan_backup::{Location, Passphrase};
+use sampan_backup::{BackupError, Location, Passphrase};
 use sampan_client::{EventType, Recorder};
 use sampan_raft::{Peers, RaftConfig, RaftStore, Start};
 use sampan_store::{Machine, OpenError, Revision, StorageError};
@@ -19,6 +19,7 @@ use sampan_util::error::chain;
 use serde::{Deserialize, Serialize};
 
 use super::open_error::explain;
+use super::snapshots::ClusterSecret;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
 use sampan_config::snapshot_text;
@@ -113,15 +114,14 @@ pub(crate) async fn restore(
              empty --data-dir, or run 'sampan snapshot restore'",
         ));
     };
-    let (candidates, passphrase) = candidates(settings).await?;
+    let (candidates, passphrases) = candidates(settings).await?;
     let earlier = read(data_dir);
     let was_begun = earlier.as_ref().is_some_and(|earlier| earlier.progress == Progress::Started);
     let clusters: Vec<String> = [cluster].into_iter().chain(earlier.map(|earlier| earlier.cluster)).collect();
     let cluster = if was_begun { clusters.last() } else { clusters.first() }.cloned().unwrap_or_default();
     let mut why = "there is no intact snapshot; 'sampan snapshot restore FILE' restores one from elsewhere";
     for location in candidates {
-        let Some((snapshot_time, mut contents)) = open(&location, passphrase.as_ref(), &clusters).await
-        else {
+        let Some((snapshot_time, mut contents)) = open(&location, &passphrases, &clusters).await else {
             continue;
         };
         let mut record = Restore {
@@ -165,9 +165,9 @@ pub(crate) async fn restore(
     Err(refuse(why))
 }
 
-/// The snapshots beside the database and those of the schedule, the newest first, with the schedule's passphrase. They
+/// The snapshots beside the database and those of the schedule, the newest first, with the passphrases that they may have. They
 /// are ordered by revision, because clocks may be wrong.
-async fn candidates(settings: &Settings) -> Result<(Vec<Location>, Option<Passphrase>), CommandError> {
+async fn candidates(settings: &Settings) -> Result<(Vec<Location>, Vec<Passphrase>), CommandError> {
     let data_dir = &settings.node.data_dir;
     let scheduled = snapshot_text::of_server(&settings.snapshots)
         .read(&data_dir.join("snapshots"), &|name| std::env::var(name).ok())
@@ -193,16 +193,15 @@ async fn candidates(settings: &Settings) -> Result<(Vec<Location>, Option<Passph
         );
     }
     found.sort_by_key(|(revision, _)| std::cmp::Reverse(*revision));
-    Ok((
-        found.into_iter().map(|(_, location)| location).collect(),
-        scheduled.seal.map(|seal| seal.passphrase),
-    ))
+    let given = scheduled.seal.map(|seal| seal.passphrase);
+    let own = ClusterSecret::read(data_dir).ok().map(|secret| secret.passphrase());
+    Ok((found.into_iter().map(|(_, location)| location).collect(), given.into_iter().chain(own).collect()))
 }
 
 /// Opens a snapshot if it is intact and of this cluster; returns when it was made.
 async fn open(
     location: &Location,
-    passphrase: Option<&Passphrase>,
+    passphrases: &[Passphrase],
     clusters: &[String],
 ) -> Option<(Timestamp, sampan_backup::Contents)> {
     let skip = |why: String| tracing::warn!(%location, error = why, "skipping a snapshot");
@@ -215,7 +214,12 @@ async fn open(
     let modified =
         || Timestamp::try_from(std::fs::metadata(location.to_string()).ok()?.modified().ok()?).ok();
     let time = summary.created.or_else(modified)?;
-    let contents = sampan_backup::open(location, passphrase.filter(|_| summary.sealed)).await;
+    let mut contents = sampan_backup::open(location, None).await;
+    for passphrase in passphrases {
+        if matches!(contents, Err(BackupError::PassphraseNeeded | BackupError::PassphraseWrong)) {
+            contents = sampan_backup::open(location, Some(passphrase)).await;
+        }
+    }
     Some((time, contents.map_err(|error| skip(chain(&error))).ok()?))
 }
 

@@ -37,7 +37,7 @@ mod releases;
 pub mod restored;
 mod revocations;
 mod setup;
-mod snapshots;
+pub mod snapshots;
 pub mod staged_restore;
 pub mod store;
 mod store_faults;

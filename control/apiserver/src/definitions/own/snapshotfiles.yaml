@@ -41,7 +41,7 @@ spec:
                   description: Its bytes.
                 sound:
                   type: boolean
-                  description: Whether each chosen claim was saved, as of one moment and of the snapshot's version. The file is not read again for this.
+                  description: Whether it brings a new machine back, with the keys and each chosen claim as of one moment and of the snapshot's version. The file is not read again for this.
                 foreign:
                   type: boolean
                   description: Whether it is of another cluster, or of this one before a restore. The retention never deletes such a file.

@@ -43,6 +43,9 @@ spec:
                 hasKeys:
                   type: boolean
                   description: Whether they have the cluster's keys, without which a new machine cannot restore them.
+                passphraseId:
+                  type: string
+                  description: Names the cluster's own passphrase, if they have that. 'sampan snapshot passphrase' prints it.
                 mountPoint:
                   type: string
                   description: Where the directory's disk was mounted. Without that mount, snapshots fail.

@@ -8,7 +8,7 @@ use sampan_backup::{Attempt, Parts};
 use sampan_recovery::machine::Machine;
 use sampan_recovery::{Part, Saved, Saver, Selection, Survey};
 
-use super::SavedSnapshot;
+use super::Outcome;
 use crate::operations::Notice;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::{ConnectionArgs, OnOtherKeys, RestoreDataArgs, SaveDataArgs};
@@ -44,33 +44,24 @@ impl Saving {
     pub(super) async fn prepare(data_dir: &Path, args: &SaveDataArgs) -> Result<Self, CommandError> {
         let selection = Selection::new(args.claim_namespace.clone(), args.claim_selector.as_deref())
             .with_context(|| "--claim-selector".to_owned())?;
-        let listed = async {
-            let client = client(Access::Read, Some(data_dir.to_owned()))?;
-            let claims = sampan_recovery::bound_claims(&client).await;
-            Ok::<_, CommandError>((client, claims.with_context(|| "failed to list the claims".to_owned())?))
-        };
         let mut saving = Self { saver: None, left_out: None, saved: Arc::default() };
-        let (client, claims) = match Box::pin(listed).await {
-            Ok(listed) => listed,
-            // A snapshot may be the way out for a cluster whose API is in trouble.
-            Err(_) if !args.with_data => {
-                saving.left_out =
-                    Some("the snapshot has the data of no claim; --with-data adds it".to_owned());
-                return Ok(saving);
+        if args.without_data {
+            return Ok(saving);
+        }
+        let client = client(Access::Read, Some(data_dir.to_owned()))?;
+        // A snapshot may be the way out for a cluster whose API is in trouble. It then says itself that it lacks the claims.
+        if let Ok(claims) = Box::pin(sampan_recovery::bound_claims(&client)).await {
+            if let Some(mistake) = selection.mistake(&claims) {
+                return Err(CommandError::new(mistake));
             }
-            Err(error) => return Err(error),
-        };
-        if let Some(mistake) = selection.mistake(&claims) {
-            return Err(CommandError::new(mistake));
+            let others = claims.iter().filter(|claim| !selection.includes(claim));
+            let others: Vec<String> = others.map(|claim| claim.name.to_string()).collect();
+            if !others.is_empty() {
+                saving.left_out =
+                    Some(format!("the snapshot lacks the data of these claims: {}", list(&others)));
+            }
         }
-        let others = claims.iter().filter(|claim| !args.with_data || !selection.includes(claim));
-        let others: Vec<String> = others.map(|claim| claim.name.to_string()).collect();
-        if !others.is_empty() {
-            let cure = if args.with_data { "" } else { "; --with-data adds it" };
-            saving.left_out =
-                Some(format!("the snapshot lacks the data of these claims: {}{cure}", list(&others)));
-        }
-        saving.saver = args.with_data.then(|| Saver { client, data_dir: data_dir.to_owned(), selection });
+        saving.saver = Some(Saver { client, data_dir: data_dir.to_owned(), selection });
         Ok(saving)
     }
 
@@ -84,15 +75,19 @@ impl Saving {
     }
 
     /// Adds what the snapshot has and lacks to what is said about its database.
-    pub(super) fn conclude(self, description: String, mut warnings: Vec<String>) -> SavedSnapshot {
+    pub(super) fn conclude(self, description: String, mut warnings: Vec<String>) -> Outcome {
         let saved = self.saved.lock();
         warnings.extend(self.left_out);
-        let failed: Vec<String> =
-            saved.iter().filter(|it| !it.is_sound()).map(|it| it.part.to_string()).collect();
-        let shortfall = (!failed.is_empty())
-            .then(|| format!("the snapshot is saved, but without a sound copy of {}", list(&failed)));
-        SavedSnapshot { description: description + &lines(&saved), warnings, shortfall }
+        let shortfall = unsound(&saved)
+            .map(|parts| format!("the snapshot is saved, but without a sound copy of {parts}"));
+        Outcome { description: description + &lines(&saved), warnings, shortfall }
     }
+}
+
+/// The names of the parts that are not sound, if there are any.
+pub(super) fn unsound(parts: &[Saved]) -> Option<String> {
+    let names: Vec<String> = parts.iter().filter(|it| !it.is_sound()).map(|it| it.part.to_string()).collect();
+    (!names.is_empty()).then(|| list(&names))
 }
 
 /// A line for each part that says something.

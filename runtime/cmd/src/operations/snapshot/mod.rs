@@ -12,12 +12,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jiff::Timestamp;
 use sampan_backup::{
-    Attempt, BackupError, Contents, Destination, Existing, PartsReader, Passphrase, SaveOptions, Seal,
-    Summary,
+    Attempt, BackupError, Contents, Destination, Existing, Passphrase, SaveOptions, Seal, Shape, Summary,
 };
 use sampan_join::AdminClient;
-use sampan_recovery::Survey;
 use sampan_recovery::machine::OnExisting;
+use sampan_recovery::{PartsReader, SharedFiles, Survey};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
@@ -27,8 +26,10 @@ use sampan_base::error::{CommandError, WithContext};
 use sampan_base::mode::Mode;
 use sampan_config::args::{OnExistingData, OnOtherKeys, RestoreDataArgs, S3Args, SaveDataArgs};
 use sampan_config::snapshot_text;
+use sampan_dev::clusters::select::Access;
 use sampan_dev::selected_dir;
 use sampan_roles::server::cluster_keys;
+use sampan_roles::server::snapshots::ClusterSecret;
 use sampan_roles::server::staged_restore::{self, Finished, Lock, Restore};
 use sampan_roles::stopped::check_stopped;
 
@@ -50,6 +51,7 @@ pub(crate) struct SnapshotRef {
     passphrase: Option<Passphrase>,
     /// The open file, which stays readable after the process has become the owner of the data directory.
     file: Option<Arc<File>>,
+    shared: SharedFiles,
 }
 
 impl SnapshotRef {
@@ -63,7 +65,8 @@ impl SnapshotRef {
         let unusable = || "invalid snapshot location".to_owned();
         let location = given.location(text, &|name| std::env::var(name).ok()).with_context(unusable)?;
         let passphrase = given.passphrase().with_context(|| "--passphrase-file".to_owned())?;
-        Ok(Self { text: text.to_owned(), location, passphrase, file: None })
+        let shared = SharedFiles::open(&location.destination);
+        Ok(Self { text: text.to_owned(), location, passphrase, file: None, shared })
     }
 
     /// The same with a passphrase that is in no file.
@@ -77,6 +80,22 @@ impl SnapshotRef {
             self.file = Some(Arc::new(File::open(&self.text).with_context(|| self.unusable())?));
         }
         Ok(self)
+    }
+
+    /// Takes the passphrase of the cluster with this data directory, if none was given and the snapshot has that one.
+    pub(crate) async fn unlock(&mut self, data_dir: Option<&Path>) {
+        if self.passphrase.is_none()
+            && let Some(Ok(secret)) = data_dir.map(ClusterSecret::read)
+            && self.is_sealed().await
+            && !matches!(self.open_with(Some(&secret.passphrase())).await, Err(BackupError::PassphraseWrong))
+        {
+            self.passphrase = Some(secret.passphrase());
+        }
+    }
+
+    /// Whether it has the cluster's keys.
+    pub(crate) async fn has_keys(&self) -> bool {
+        self.open_with(self.passphrase.as_ref()).await.is_ok_and(|contents| contents.private().is_some())
     }
 
     fn unusable(&self) -> String {
@@ -121,8 +140,10 @@ impl SnapshotRef {
 
     /// A reader of its parts, from the beginning.
     pub(crate) async fn parts(&self) -> Result<PartsReader, CommandError> {
-        let opened = async { PartsReader::open(self.read().await?, self.passphrase.as_ref()).await };
-        opened.await.map_err(|error| self.refuse(error, "cannot be used"))
+        let opened =
+            async { sampan_backup::PartsReader::open(self.read().await?, self.passphrase.as_ref()).await };
+        let backup = opened.await.map_err(|error| self.refuse(error, "cannot be used"))?;
+        Ok(PartsReader::new(backup, self.shared.clone()))
     }
 
     /// Reads and checks the whole snapshot, with its parts.
@@ -144,7 +165,9 @@ impl SnapshotRef {
     fn refuse(&self, error: BackupError, what: &str) -> CommandError {
         let mend = match &error {
             BackupError::Exists { .. } => "; --force replaces it",
-            BackupError::PassphraseNeeded => "; name the passphrase's file with --passphrase-file",
+            BackupError::PassphraseNeeded => {
+                "; name its file with --passphrase-file. If you gave none when you saved it, it is what 'sampan snapshot passphrase' has printed on that cluster"
+            }
             _ => "",
         };
         CommandError::new(format!(
@@ -170,14 +193,30 @@ fn check_s3(text: &str, s3: &S3Args) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// A snapshot that was saved.
-pub(crate) struct SavedSnapshot {
+/// What an operation says about its snapshot.
+pub(crate) struct Outcome {
     /// Lines about it and its parts.
     pub(crate) description: String,
     /// What it leaves out by choice.
     pub(crate) warnings: Vec<String>,
-    /// A sentence about the parts of which it has no sound copy, if there are any.
+    /// Why it is not sound, if it is not.
     pub(crate) shortfall: Option<String>,
+}
+
+/// The cluster's own passphrase of snapshots, and a warning if its problem cannot be ended.
+pub(crate) async fn passphrase(data_dir: &Path) -> Result<(Passphrase, Option<String>), CommandError> {
+    let secret = ClusterSecret::read(data_dir)?;
+    let recorded = async {
+        let client = data::client(Access::Read, Some(data_dir.to_owned()))?;
+        secret.record_fetched(client).await.with_context(|| "the server does not respond".to_owned())
+    };
+    let warning = recorded.await.err().map(|error| {
+        format!(
+            "the list of problems asks for the passphrase until you fetch it from a server that runs: {}",
+            sampan_util::error::chain(&error)
+        )
+    });
+    Ok((secret.passphrase(), warning))
 }
 
 /// Saves the state of the server with this client and data directory.
@@ -188,7 +227,7 @@ pub(crate) async fn save(
     contents: &SaveDataArgs,
     (client, data_dir): (AdminClient, PathBuf),
     notice: Notice<'_>,
-) -> Result<SavedSnapshot, CommandError> {
+) -> Result<Outcome, CommandError> {
     let refuse = |error| one.refuse(error, "cannot be saved");
     if let Destination::Directory(directory) = &one.location.destination
         && let Err(missing) = sampan_process::mounts::removable::find(directory, None)
@@ -198,8 +237,14 @@ pub(crate) async fn save(
     let saving = data::Saving::prepare(&data_dir, contents).await?;
     let known = sampan_join::joined(&data_dir.join("tls")).ok().flatten();
     let (cluster, name) = known.map(|known| (known.cluster_id, known.name)).unwrap_or_default();
-    // Only an encrypted snapshot contains the keys.
-    let private = match one.passphrase.is_some() && with_keys {
+    let mut warnings = Vec::new();
+    let mut passphrase = one.passphrase.clone();
+    // Keys and data are never saved as plain text.
+    if passphrase.is_none() && (with_keys || !contents.without_data) {
+        passphrase = Some(ClusterSecret::read(&data_dir)?.passphrase());
+        warnings.push("another machine needs this cluster's passphrase for the snapshot: keep what 'sampan snapshot passphrase' prints".to_owned());
+    }
+    let private = match with_keys {
         true => Some(
             cluster_keys::read(&data_dir)
                 .with_context(|| format!("the cluster's keys in {} cannot be read", data_dir.display()))?,
@@ -209,9 +254,10 @@ pub(crate) async fn save(
     let mut options = SaveOptions {
         origin: snapshot_text::origin(cluster, &name),
         created: Timestamp::now(),
-        seal: one.passphrase.clone().map(Seal::new),
+        seal: passphrase.map(Seal::new),
         private,
         existing: if force { Existing::Replace } else { Existing::Refuse },
+        shared: Vec::new(),
     };
     let mut description = String::new();
     for attempt in Attempt::ALL {
@@ -229,28 +275,45 @@ pub(crate) async fn save(
             }
         }
     }
-    let mut warnings = Vec::new();
-    if options.private.is_none() {
+    if !with_keys {
         warnings.push(
-            "a new machine cannot restore this snapshot alone, because it lacks the cluster's keys; --passphrase-file adds them, \
-             unless --without-keys is given".to_owned(),
+            "a new machine cannot restore this snapshot alone, because it lacks the cluster's keys"
+                .to_owned(),
         );
     }
     Ok(saving.conclude(description, warnings))
 }
 
-pub(crate) async fn status(one: &SnapshotRef) -> Result<String, CommandError> {
-    match one.of_etcd().await? {
-        Some(file) => etcd::describe(file, &one.text).await,
-        None => {
-            // Without the passphrase only the hash can be checked.
-            let survey = match one.passphrase.is_some() || !one.is_sealed().await {
-                true => one.survey().await?,
-                false => Survey { summary: one.summary().await?, parts: Vec::new() },
-            };
-            Ok(describe(&survey.summary) + &data::describe(&survey))
-        }
+pub(crate) async fn status(one: &SnapshotRef) -> Result<Outcome, CommandError> {
+    let mut warnings = Vec::new();
+    if let Some(file) = one.of_etcd().await? {
+        return Ok(Outcome {
+            description: etcd::describe(file, &one.text).await?,
+            warnings,
+            shortfall: None,
+        });
     }
+    let survey = if one.passphrase.is_some() || !one.is_sealed().await {
+        one.survey().await?
+    } else {
+        warnings.push("without its passphrase, only the snapshot's hash was checked".to_owned());
+        Survey { summary: one.summary().await?, parts: Vec::new() }
+    };
+    let summary = &survey.summary;
+    let mut lacks = Vec::from_iter(data::unsound(&survey.parts));
+    // The store's own last good snapshot is not meant for a new machine.
+    if summary.shape != Shape::Bare && !summary.private {
+        lacks.push("the cluster's keys".to_owned());
+    }
+    if summary.shape != Shape::Bare && !summary.has_parts() {
+        lacks.push("the data of claims".to_owned());
+    }
+    if !summary.opened && sampan_backup::is_marked(&one.location).await {
+        lacks.push("some of its data".to_owned());
+    }
+    let shortfall = (!lacks.is_empty())
+        .then(|| format!("the snapshot is not sound: a new machine would lack {}", lacks.join(", and ")));
+    Ok(Outcome { description: describe(summary) + &data::describe(&survey), warnings, shortfall })
 }
 
 pub(crate) async fn restore(
@@ -259,7 +322,7 @@ pub(crate) async fn restore(
     options: &RestoreDataArgs,
     given: Option<PathBuf>,
     announce: &dyn Fn(&Path),
-) -> Result<String, CommandError> {
+) -> Result<Outcome, CommandError> {
     let no_keys = || {
         let why = "contains no keys; --on-other-keys is for those that do";
         CommandError::new(format!("the snapshot {} {why}", one.text))
@@ -292,7 +355,7 @@ pub(crate) async fn restore(
     if let Ok(Some(finished)) = staged_restore::finish(&lock, &data_dir).await
         && summary.is_some_and(|summary| finished.sha256.as_ref() == Some(&summary.sha256))
     {
-        return Ok(restored(&data_dir, &finished));
+        return Ok(restored(&data_dir, &finished, survey.as_ref()));
     }
 
     let node = summary.and_then(|summary| summary.node.as_ref());
@@ -317,7 +380,7 @@ pub(crate) async fn restore(
         None => None,
     };
     let finished = Box::pin(restore.run(&lock, &mut snapshot, backup)).await?;
-    Ok(restored(&data_dir, &finished))
+    Ok(restored(&data_dir, &finished, survey.as_ref()))
 }
 
 /// The message for a snapshot without keys, which can only be restored with the keys of the cluster from which it was
@@ -325,18 +388,22 @@ pub(crate) async fn restore(
 fn without_keys(text: &str) -> String {
     format!(
         "the snapshot {text} contains no keys, and its data is encrypted with those of its cluster: restore it in the data \
-         directory of a server that has them, or restore one that was saved with --passphrase-file, which contains them"
+         directory of a server that has them, or restore one that contains them"
     )
 }
 
-fn restored(data_dir: &Path, finished: &Finished) -> String {
+fn restored(data_dir: &Path, finished: &Finished, survey: Option<&Survey>) -> Outcome {
     let Finished { source, revision, of_keys, of_data, .. } = finished;
     let of_data: String = of_data.iter().flat_map(|line| [line, "\n"]).collect();
-    format!(
+    let description = format!(
         "{of_keys}{} now holds the state of {source} (revision {revision}), as a new cluster of this server alone; any earlier database was moved to a directory damaged-* within it\n{}{of_data}",
         data_dir.join("db").display(),
         revocations(&data_dir.join("tls"))
-    )
+    );
+    let unsound = survey.and_then(|survey| data::unsound(&survey.parts));
+    let shortfall =
+        unsound.map(|parts| format!("the snapshot is restored, but it has no sound copy of {parts}"));
+    Outcome { description, warnings: Vec::new(), shortfall }
 }
 
 /// Says which revocations outlast the restore, and which cannot.

@@ -1,18 +1,20 @@
 //! Scheduled snapshots, made by the leader, and their state in the API.
 
+mod passphrase;
 mod publish;
 mod status;
 
 use std::sync::Arc;
 
 use sampan_apiserver::{ApiServer, UserInfo};
-use sampan_backup::{DataPlan, Destination, KeySource, PartsSource, Runner};
+use sampan_backup::{DataPlan, KeySource, PartsSource, Runner, Seal};
 use sampan_meter::{Megabytes, Meter, Use};
-use sampan_recovery::{Saver, Selection};
+use sampan_recovery::{Room, Saver, Scheduled, Selection};
 use tokio::sync::watch;
 
 use super::setup::ServerSetup;
 use super::{STOP_TIMEOUT, cluster_keys};
+pub use passphrase::ClusterSecret;
 use publish::Publisher;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
@@ -36,20 +38,24 @@ pub(super) fn start(
         .with_context(|| "invalid settings for scheduled snapshots".to_owned())?;
     let client = kube::Client::new(api.service(UserInfo::admin("sampan:snapshots")), "default");
 
+    let args = &settings.snapshots;
+    let secret =
+        wanted.schedule.as_ref().map(|_| ClusterSecret::read(&settings.node.data_dir)).transpose()?;
+    // Keys and data are never saved as plain text.
+    let needs_passphrase =
+        wanted.seal.is_none() && !(args.snapshot_without_keys && args.snapshot_without_data);
+    let default_secret = if needs_passphrase { secret.as_ref() } else { None };
+    let default_seal = default_secret.map(|secret| Seal::new(secret.passphrase()));
+
     // Without a schedule, it only removes the objects of an earlier one.
-    let publisher = Arc::new(Publisher::new(client.clone(), Arc::clone(&setup.store), settings, &wanted));
+    let publisher =
+        Arc::new(Publisher::new(client.clone(), Arc::clone(&setup.store), settings, &wanted, default_secret));
     let (leading, running) = (leads.clone(), Arc::clone(&publisher));
     components.start("the state of snapshots", STOP_TIMEOUT, |shutdown| {
         while_leading(leading, shutdown, move |leadership| Arc::clone(&running).run(leadership))
     });
 
-    let Some(schedule) = wanted.schedule else { return Ok(()) };
-    let is_elsewhere = |one: &Destination| !matches!(one, Destination::Directory(path) if *path == directory);
-    if wanted.seal.is_none() && wanted.destinations.iter().any(is_elsewhere) {
-        tracing::warn!(
-            "scheduled snapshots lack the cluster's keys, so a new machine cannot restore them; --snapshot-passphrase-file adds them"
-        );
-    }
+    let (Some(schedule), Some(secret)) = (wanted.schedule, secret) else { return Ok(()) };
     let data_dir = settings.node.data_dir.clone();
     let read: KeySource = Arc::new(move || cluster_keys::read(&data_dir));
     let runner = Runner {
@@ -58,9 +64,9 @@ pub(super) fn start(
         schedule,
         retention: wanted.retention,
         origin: snapshot_text::origin(setup.store.cluster_id().to_string(), &settings.node.name),
-        seal: wanted.seal,
-        private: (!settings.snapshots.snapshot_without_keys).then_some(read),
-        parts: parts(settings, client)?,
+        seal: wanted.seal.or(default_seal),
+        private: (!args.snapshot_without_keys).then_some(read),
+        parts: parts(settings, client, &secret)?,
         observer: publisher,
         leads,
         clock: Arc::new(jiff::Timestamp::now),
@@ -70,22 +76,21 @@ pub(super) fn start(
 }
 
 /// The source of the data that scheduled snapshots have, if they have any.
-fn parts(settings: &Settings, client: kube::Client) -> Result<Option<PartsSource>, CommandError> {
+fn parts(
+    settings: &Settings,
+    client: kube::Client,
+    secret: &ClusterSecret,
+) -> Result<Option<Arc<dyn PartsSource>>, CommandError> {
     let args = &settings.snapshots;
-    if !args.snapshot_with_data {
+    if args.snapshot_without_data {
         return Ok(None);
-    }
-    if args.snapshot_dir.is_none() && args.s3.snapshot_s3_bucket.is_none() {
-        return Err(CommandError::new(
-            "--snapshot-with-data needs --snapshot-dir or --snapshot-s3-bucket: the snapshots would fill the disk that they are to protect",
-        ));
     }
     let selection =
         Selection::new(args.snapshot_claim_namespace.clone(), args.snapshot_claim_selector.as_deref())
             .with_context(|| "--snapshot-claim-selector".to_owned())?;
     let saver = Saver { client, data_dir: settings.node.data_dir.clone(), selection };
-    let waiting = |release: &str| tracing::info!(release, "the snapshot waits for the end of an update");
-    Ok(Some(Arc::new(move |attempt| Box::pin(saver.clone().begin(attempt, waiting, drop)))))
+    let room = if args.has_destination() { Room::ForData } else { Room::ForObjectsOnly };
+    Ok(Some(Arc::new(Scheduled { saver, room, secret: secret.of_shared_files() })))
 }
 
 /// Counts a bucket's traffic against the machine's data cap.

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::ResourceExt as _;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, PostParams};
 use parking_lot::Mutex;
-use sampan_backup::{BackupError, Catalog, Destination, Observer, Outcome, Schedule, Stored};
+use sampan_backup::{BackupError, Catalog, Destination, Observer, Outcome, Required, Schedule, Stored};
 use sampan_client::{Change, EventType, Informer, Recorder};
 use sampan_process::mounts;
 use sampan_raft::RaftStore;
@@ -23,6 +23,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::ClusterSecret;
 use super::status::{Attempt, Status};
 use sampan_config::settings::Settings;
 
@@ -65,7 +66,7 @@ fn resource(kind: &str, plural: &str) -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("sampan.dev", "v1", kind), plural)
 }
 
-fn schedule_kind() -> ApiResource {
+pub(super) fn schedule_kind() -> ApiResource {
     resource("SnapshotSchedule", "snapshotschedules")
 }
 
@@ -95,12 +96,16 @@ impl Target {
 }
 
 impl Publisher {
+    /// `default_secret` is given if the snapshots have the cluster's own passphrase.
     pub(super) fn new(
         client: kube::Client,
         store: Arc<RaftStore>,
         settings: &Settings,
         wanted: &sampan_backup::Settings,
+        default_secret: Option<&ClusterSecret>,
     ) -> Self {
+        let args = &settings.snapshots;
+        let required = Required { keys: !args.snapshot_without_keys, parts: !args.snapshot_without_data };
         let server = settings.node.name.clone();
         let target = |destination: &Destination| {
             let schedule = wanted.schedule.clone()?;
@@ -108,14 +113,15 @@ impl Publisher {
             status.destination = destination.to_string();
             status.schedule = schedule.to_string();
             status.server.clone_from(&server);
-            status.has_data = settings.snapshots.snapshot_with_data;
-            status.has_keys = wanted.seal.is_some() && !settings.snapshots.snapshot_without_keys;
+            status.has_data = required.parts && args.has_destination();
+            status.has_keys = required.keys;
+            status.passphrase_id = default_secret.map(ClusterSecret::passphrase_id);
             Some(Target {
                 name: name_of(destination),
                 destination: destination.clone(),
                 schedule,
                 settings: status,
-                catalog: Catalog::new(destination.clone(), store.cluster_id().to_string()).into(),
+                catalog: Catalog::new(destination.clone(), store.cluster_id().to_string(), required).into(),
                 attempt: Mutex::default(),
                 done_to: Mutex::default(),
             })
@@ -233,7 +239,7 @@ impl Publisher {
         match listed {
             Ok(mut files) => {
                 newest = files.iter().filter(|file| file.is_own).map(|file| file.listed.time).max();
-                Box::pin(self.mirror(target, &catalog, &mut files, objects)).await?;
+                Box::pin(self.mirror(target, &mut catalog, &mut files, objects)).await?;
                 status.record_files(&files, Timestamp::now());
             }
             // Keys that may only write never get a list. The objects stay as they are.
@@ -272,7 +278,7 @@ impl Publisher {
     async fn mirror(
         &self,
         target: &Target,
-        catalog: &Catalog,
+        catalog: &mut Catalog,
         files: &mut Vec<Stored>,
         objects: Vec<DynamicObject>,
     ) -> Result<(), kube::Error> {

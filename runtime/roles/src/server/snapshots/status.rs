@@ -21,6 +21,8 @@ pub(super) struct Status {
     pub(super) has_data: bool,
     pub(super) has_keys: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) passphrase_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) mount_point: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) next_time: Option<Timestamp>,
@@ -143,7 +145,8 @@ impl Status {
             None => {
                 "False".clone_into(&mut ready.status);
                 ready.reason = SnapshotReason::Missing;
-                "its file is not there any more".clone_into(&mut ready.message);
+                "its files are gone, or lack the keys or the data that a new machine needs"
+                    .clone_into(&mut ready.message);
                 ready.last_transition_time = format_seconds(now);
             }
         }

@@ -12,10 +12,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use sampan_backup::{KeyFiles, PartsReader};
+use sampan_backup::KeyFiles;
 use sampan_kubelet::paths::Paths;
 use sampan_recovery::machine::{Machine, OnExisting, Plan, Staged};
-use sampan_recovery::{RecoveryError, Survey};
+use sampan_recovery::{PartsReader, RecoveryError, Survey};
 use sampan_store::Revision;
 use sampan_util::{bounded, file, kept};
 use sampan_volumes::data::WORK;
