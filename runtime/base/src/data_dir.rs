@@ -11,6 +11,8 @@
 //! runtime/meter/  the bytes of the node's month, and back-offs
 //! runtime/upgrade/  the control socket, the journal of upgrades
 //! runtime/bundles/, runtime/releases/  verified bundles, and the files of their releases
+//! runtime/factory/  the manifests and registries.yaml that the first start has found
+//! runtime/restore.json  a restore that is not finished
 //! factory-reset  a reset that was confirmed and is not finished
 //! replaced-…/  keys and databases that were replaced by those of a snapshot
 //! ```

@@ -11,14 +11,15 @@ use sampan_upgrade::Directory;
 use sampan_util::file;
 use sampan_volumes::{data, directory};
 
+use crate::factory_files;
 use crate::stopped::check_unused;
-use sampan_base::data_dir::{self, REGISTRIES_FILE, RESET_FILE};
+use sampan_base::data_dir::{self, RESET_FILE};
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::system::{mounts_below, sync_file_system};
 use sampan_node::{leftovers, linux};
 
-/// The entries of a data directory that people write, and that of the claims, of which only the claims are deleted.
-const KEPT: [&str; 6] = ["manifests", "static-pods", REGISTRIES_FILE, "storage", "lost+found", RESET_FILE];
+/// The entries of a data directory that stay. Of that of the claims, only the claims are deleted.
+const KEPT: [&str; 3] = ["storage", "lost+found", RESET_FILE];
 /// The directories that other programs may share if they are elsewhere, by a link or a mount. They are kept then.
 const SHAREABLE: [&str; 3] = ["snapshots", "logs", "cache"];
 
@@ -34,6 +35,10 @@ pub fn begin(data_dir: &Path, storage_dir: &Path) -> Result<(), CommandError> {
             "an upgrade is on trial; nothing was deleted, try again when it has ended",
         ));
     }
+    factory_files::check(data_dir).with_context(|| {
+        let record = data_dir.join(factory_files::RECORD);
+        format!("nothing was deleted, because the factory's files cannot be read from {}; remove that to keep the present ones", record.display())
+    })?;
     let path = data_dir.join(RESET_FILE);
     file::replace_private(&path, b"").with_context(|| format!("failed to write {}", path.display()))
 }
@@ -58,6 +63,7 @@ pub fn finish(data_dir: &Path, storage_dir: &Path) -> Result<(), CommandError> {
     linux::installed::remove_pods(data_dir).with_context(failed)?;
     leftovers::remove(data_dir).with_context(failed)?;
     delete(data_dir, storage_dir).with_context(failed)?;
+    factory_files::restore(data_dir).with_context(failed)?;
     // Without this, a power cut could bring some files back, but not the record.
     for directory in [data_dir, storage_dir].into_iter().filter(|directory| directory.exists()) {
         sync_file_system(directory).with_context(failed)?;
@@ -95,7 +101,11 @@ fn delete(data_dir: &Path, storage_dir: &Path) -> io::Result<()> {
     kept.retain(|mount| SHAREABLE.iter().any(|name| mount.starts_with(data_dir.join(name))));
     // The journal says which binary runs.
     kept.push(data_dir.join(Directory::NAME));
-    for path in entries(data_dir, |name| data_dir::is_known(name) && !KEPT.contains(&name))? {
+    kept.push(data_dir.join(factory_files::RECORD));
+    let is_deleted = |name: &str| {
+        data_dir::is_known(name) && !KEPT.contains(&name) && !factory_files::NAMES.contains(&name)
+    };
+    for path in entries(data_dir, is_deleted)? {
         // The maker may have moved a directory to another disk. Links further down are the pods', and are not followed.
         if !path.is_symlink() || !path.is_dir() {
             remove(&path, &kept)?;
@@ -144,6 +154,40 @@ fn remove(path: &Path, kept: &[PathBuf]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reset_goes_back_to_the_files_of_the_factory() {
+        let root = tempfile::tempdir().unwrap();
+        let (data, claims) = (root.path(), root.path().join("storage"));
+        let write = |name: &str, text: &str| {
+            file::make_private_dir(data.join(name).parent().unwrap()).unwrap();
+            fs::write(data.join(name), text).unwrap();
+        };
+        let read = |name: &str| fs::read_to_string(data.join(name)).ok();
+        for name in ["manifests/edited.yaml", "manifests/deep/deleted.yaml", "registries.yaml"] {
+            write(name, "factory");
+        }
+        factory_files::record_once(data);
+        for _owner in 0..2 {
+            for name in
+                ["manifests/edited.yaml", "manifests/added.yaml", "static-pods/added.yaml", "registries.yaml"]
+            {
+                write(name, "owner");
+            }
+            fs::remove_file(data.join("manifests/deep/deleted.yaml")).unwrap();
+            factory_files::record_once(data);
+            begin(data, &claims).unwrap();
+            finish(data, &claims).unwrap();
+            for name in ["manifests/edited.yaml", "manifests/deep/deleted.yaml", "registries.yaml"] {
+                assert_eq!(read(name).as_deref(), Some("factory"), "{name}");
+            }
+            assert_eq!((read("manifests/added.yaml"), read("static-pods/added.yaml")), (None, None));
+        }
+
+        write("registries.yaml", "owner");
+        write("runtime/factory/copy", "this copy is damaged, and has none of the files");
+        assert!(begin(data, &claims).unwrap_err().to_string().starts_with("nothing was deleted"));
+    }
 
     #[test]
     fn a_reset_deletes_what_is_the_machines_and_nothing_else() {

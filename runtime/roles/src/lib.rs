@@ -4,6 +4,7 @@
 
 pub mod agent;
 mod cluster_cidrs;
+pub mod factory_files;
 pub mod factory_reset;
 mod machine;
 mod peer_clocks;

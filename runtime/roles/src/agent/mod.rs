@@ -56,6 +56,7 @@ async fn serve(settings: &AgentSettings, process: &RunningServices) -> Result<Ex
     }
     crate::factory_reset::finish_at_start(&settings.node).await?;
     data_dir::prepare(&settings.node.data_dir)?;
+    crate::factory_files::record_once(&settings.node.data_dir);
     crate::stored_bundles::migrate(&settings.node.data_dir);
     // This machine's own clock does not begin a month.
     process.meter.set_clock(|| None);

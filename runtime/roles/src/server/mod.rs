@@ -140,6 +140,8 @@ async fn serve(context: Context<'_>) -> Result<ExitCode, CommandError> {
             return other.map(|_| ExitCode::SUCCESS);
         }
     };
+    // This comes so late because a server that fails to join leaves nothing behind.
+    crate::factory_files::record_once(&settings.node.data_dir);
     node.router.set_server_pki(Arc::clone(&setup.pki));
     process.health.set_store(&setup.store);
     if let Some(machines) = &setup.machines {

@@ -13,9 +13,9 @@ use sampan_base::output::print;
 use sampan_config::args::FactoryResetArgs;
 use sampan_config::installed::{Init, InstalledService};
 use sampan_config::settings::FactoryBundle;
-use sampan_roles::factory_reset;
 use sampan_roles::server::factory_bundle::verify;
 use sampan_roles::stopped::check_unused;
+use sampan_roles::{factory_files, factory_reset};
 
 /// Where the service finds the factory's bundle, and the default of the key that verifies it.
 const BUNDLE: &str = "/etc/sampan/factory.bundle";
@@ -66,7 +66,7 @@ pub(crate) fn reset(args: &FactoryResetArgs) -> Result<ExitCode, CommandError> {
     };
     if !args.delete_all_data {
         return Err(CommandError::new(format!(
-            "this would delete all objects, keys, images and snapshots in {}, and all claims in {}; --delete-all-data confirms that",
+            "this would delete all objects, keys, images, snapshots and added manifests in {}, and all claims in {}; --delete-all-data confirms that",
             data_dir.display(),
             storage_dir.display()
         )));
@@ -85,6 +85,8 @@ pub(crate) fn reset(args: &FactoryResetArgs) -> Result<ExitCode, CommandError> {
 
     as_owner(&data_dir, || factory_reset::begin(&data_dir, &storage_dir))?;
     machine.iter().try_for_each(Machine::stop)?;
+    // Files that were copied there with sudo are root's. If this fails, so does the next step, with the cause.
+    drop(factory_files::remove_changed(&data_dir));
     let finished = as_owner(&data_dir, || factory_reset::finish(&data_dir, &storage_dir));
     // After a failure, that start tries again.
     let started = machine.iter().try_for_each(|machine| {

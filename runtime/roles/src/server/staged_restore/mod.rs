@@ -169,6 +169,8 @@ impl Restore<'_> {
             }
             None => Staged::default(),
         };
+        // On a machine that has never started, the snapshot's manifests must not pass for the factory's.
+        crate::factory_files::record_once(data_dir);
         // A server may have been starting when the lock was taken.
         check_stopped(data_dir)?;
         Ok(Record {
