@@ -6,6 +6,7 @@ pub mod args;
 pub mod config_file;
 mod config_text;
 pub mod installed;
+pub mod kept_options;
 pub mod local_service;
 pub mod node_name;
 pub mod pod_settings;

@@ -9,7 +9,7 @@ use sampan_base::error::CommandError;
 use sampan_base::features::LINUX_CONTAINERS;
 use sampan_config::args::DevArgs;
 use sampan_config::settings::Settings;
-use sampan_dev::clusters::{Session, detached, has_linux, throwaway};
+use sampan_dev::clusters::{Session, detached, has_linux, options, throwaway};
 use sampan_dev::local_registry::LocalRegistry;
 use sampan_dev::pods::{Foreground, Logs};
 use sampan_dev::rootless::inside::Inside;
@@ -21,8 +21,9 @@ use sampan_process::supervisor::Supervisor;
 /// With `--watch`, a build is optimised only if no save has replaced it for so long.
 const WATCHED_OPTIMISE_AFTER: Duration = Duration::from_secs(300);
 
-pub(super) fn run(mut args: DevArgs) -> Result<ExitCode, CommandError> {
+pub(super) fn run(args: DevArgs) -> Result<ExitCode, CommandError> {
     check(&args)?;
+    let (mut args, kept_options) = options::complete(args)?;
     if let Some(directory) = args.session.inside.take()
         && LINUX_CONTAINERS.is_built
     {
@@ -37,7 +38,7 @@ pub(super) fn run(mut args: DevArgs) -> Result<ExitCode, CommandError> {
         }
     }
     let session = Session::open(&args.session, &mut args.cluster)?;
-    let outcome = serve(args, session.as_ref());
+    let outcome = serve(args, session.as_ref(), kept_options);
     if let Some(session) = session {
         session.close();
     }
@@ -59,7 +60,11 @@ fn check(args: &DevArgs) -> Result<(), CommandError> {
 }
 
 /// Runs the cluster in this process, or for `--linux` in namespaces below it.
-fn serve(args: DevArgs, session: Option<&Session>) -> Result<ExitCode, CommandError> {
+fn serve(
+    args: DevArgs,
+    session: Option<&Session>,
+    kept_options: Vec<String>,
+) -> Result<ExitCode, CommandError> {
     let mut machine = None;
     if has_linux(&args.session, &args.cluster)? {
         outside::check(&args.cluster)?;
@@ -73,7 +78,7 @@ fn serve(args: DevArgs, session: Option<&Session>) -> Result<ExitCode, CommandEr
         Sources::new(args.paths.clone(), args.watch, spin_variables())?
     };
     if let Some(session) = session {
-        session.record(&settings)?;
+        session.record(&settings, kept_options)?;
     }
     match machine {
         Some(machine) if const { LINUX_CONTAINERS.is_built } => {

@@ -215,6 +215,12 @@ fn a_pod_reaches_the_machines_loopback_by_its_name_and_not_as_localhost() {
     )
     .unwrap();
     user.ok("dev", &["--name", "a", "--detach", "--loopback-only", "job"]);
+
+    user.ok("cluster", &["stop", "a"]);
+    let again = user.run("dev", &["--name", "a", "--detach"]);
+    assert!(String::from_utf8_lossy(&again.stderr).contains("keeps --loopback-only"), "{again:?}");
+    let addresses = user.ok("get", &["nodes", "--cluster=a", "-o", "wide"]);
+    assert!(addresses.contains("127.0.0.1"), "{addresses}");
 }
 
 #[test]

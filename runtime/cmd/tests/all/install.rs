@@ -44,6 +44,32 @@ fn a_service_runs_as_the_user_who_owns_its_data() {
     let unit = std::fs::read_to_string(root.join("etc/systemd/system/sampan.service")).unwrap();
     assert!(unit.contains("\nUser=edge\nAmbientCapabilities=CAP_NET_ADMIN "), "{unit}");
     assert!(unit.contains("--write-kubeconfig=/var/lib/sampan/kubeconfig.yaml"), "{unit}");
+    ok(&run("install", root, &["server"]));
+    assert_eq!(std::fs::read_to_string(root.join("etc/systemd/system/sampan.service")).unwrap(), unit);
+}
+
+#[test]
+fn a_second_installation_keeps_the_options_of_the_first_and_says_what_changes() {
+    let machine = tempfile::tempdir().unwrap();
+    let install = |arguments: &[&str]| {
+        let said = ok(&run("install", machine.path(), &[&["server"], arguments].concat()));
+        (std::fs::read_to_string(machine.path().join("etc/systemd/system/sampan.service")).unwrap(), said)
+    };
+    install(&["--snapshot-schedule", "0 3 * * *", "--ui", "--node-name=a"]);
+    let (unit, said) = install(&["--node-name", "b", "--unset", "ui"]);
+    assert!(
+        unit.contains("\"--snapshot-schedule=0 3 * * *\"")
+            && unit.contains("--node-name=b")
+            && !unit.contains("--ui"),
+        "{unit}"
+    );
+    for part in [
+        "now has --node-name=b.",
+        "no longer has --node-name=a --ui.",
+        "keeps --snapshot-schedule=0 3 * * *;",
+    ] {
+        assert!(said.contains(part), "{said}");
+    }
 }
 
 #[test]

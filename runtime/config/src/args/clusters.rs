@@ -15,6 +15,9 @@ pub struct SessionArgs {
     /// 'sampan cluster list', 'sampan cluster stop' and 'sampan cluster delete' manage them
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub name: Option<String>,
+    /// Remove this option, which the named cluster has kept from an earlier start; repeatable
+    #[arg(long, value_name = "OPTION", requires = "name")]
+    pub unset: Vec<String>,
     /// Run in the background, and return when the cluster and the applied workloads are ready; exit with 1 if they are not
     #[arg(long)]
     pub detach: bool,

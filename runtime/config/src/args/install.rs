@@ -26,10 +26,13 @@ pub struct InstallArgs {
     /// Run the service as this user, who is created if missing, instead of root; it then runs no Linux containers
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
+    /// Remove this option, which an earlier `install` has given the service; repeatable
+    #[arg(long, value_name = "OPTION")]
+    pub unset: Vec<String>,
     /// Whether this machine runs `sampan server` or `sampan agent`
     #[arg(value_enum)]
     pub role: ServiceRole,
-    /// The options of `sampan server` or `sampan agent`; another `install` replaces them
+    /// The options of `sampan server` or `sampan agent`; those of an earlier `install` stay unless they are given again
     #[arg(value_name = "OPTION", trailing_var_arg = true, allow_hyphen_values = true)]
     pub options: Vec<OsString>,
 }

@@ -72,7 +72,7 @@ pub struct InstalledService {
     /// Why that file cannot be used. The other settings may then be wrong.
     pub config_error: Option<String>,
     /// Its arguments after `server` or `agent`.
-    options: Vec<String>,
+    pub options: Vec<String>,
     /// The content of the configuration file.
     configured: Value,
     working_directory: PathBuf,

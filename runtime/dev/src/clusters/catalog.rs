@@ -58,6 +58,9 @@ pub struct Record {
     pub kubeconfig: PathBuf,
     /// The user's kubeconfig, while it has the cluster's context.
     pub(super) merged_into: Option<PathBuf>,
+    /// The [options that it keeps](super::options).
+    #[serde(default)]
+    pub(super) options: Vec<String>,
 }
 
 /// The exclusive right to run, change or delete a cluster.

@@ -7,6 +7,7 @@
 
 pub mod catalog;
 pub mod detached;
+pub mod options;
 mod process;
 pub mod select;
 mod session;

@@ -178,8 +178,8 @@ impl Session {
         self.slot.as_ref().map(|slot| slot.number)
     }
 
-    /// Adds the cluster to the catalog, before it starts.
-    pub fn record(&self, settings: &Settings) -> Result<(), CommandError> {
+    /// Adds the cluster to the catalog, before it starts, with the options that it keeps.
+    pub fn record(&self, settings: &Settings, options: Vec<String>) -> Result<(), CommandError> {
         let Kind::Named(named) = &self.kind else { return Ok(()) };
         let kubeconfig =
             std::path::absolute(&settings.kubeconfig).unwrap_or_else(|_| settings.kubeconfig.clone());
@@ -189,6 +189,7 @@ impl Session {
             slot: self.slot(),
             merged_into: named.merges_kubeconfig.then(|| user_kubeconfig::find(&kubeconfig)).transpose()?,
             kubeconfig,
+            options,
         })
     }
 

@@ -3,6 +3,7 @@
 
 mod compile;
 pub(super) mod factory;
+mod former;
 mod inventory;
 mod kept;
 mod options;
@@ -23,6 +24,7 @@ use std::time::Instant;
 
 use sampan_util::file::{AtomicFile, Durability, Mode};
 
+use self::former::FormerService;
 use self::inventory::Inventory;
 use self::kept::Installed;
 use self::options::ServiceOptions;
@@ -42,10 +44,17 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
         CONTROL_PLANE.require("sampan install server")?;
     }
     take_own_options(&mut args)?;
-    // Mistakes in the options are reported first, also to a user who may not install.
-    options::read(args.role, &args.options, &Installed::default())?;
-    let machine = Machine::new(args.root)?;
+    let machine = match Machine::new(args.root.take()) {
+        Ok(machine) => machine,
+        Err(error) => {
+            // Mistakes in the options are reported first, also to a user who may not install.
+            options::read(args.role, &args.options, &Installed::default())?;
+            return Err(error);
+        }
+    };
     let installed = Installed(machine.read(VARIABLES));
+    let former = FormerService::new(machine.service());
+    let kept = former.keep(&mut args, &installed)?;
     let restored = installed.restore(args.role, &args.options, |option| {
         let given = options::read(args.role, &args.options, &installed);
         given.is_ok_and(|given| machine.planned_service(&given, &installed.0).value(option).is_some())
@@ -53,7 +62,7 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     let given = args.options.clone();
     args.options.extend(restored.iter().map(|kept| OsString::from(&kept.argument)));
     let mut options = options::read(args.role, &args.options, &installed)?;
-    if let Some(name) = args.user {
+    if let Some(name) = args.user.take() {
         user::validate(&name)?;
         options.user = Some(name);
     }
@@ -101,6 +110,7 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
             return Err(error);
         }
     }
+    super::print(&former.describe_changes(args.role, &options, &kept));
     super::print(&installed.removed(&Installed(units::variables(&options))));
     super::print(&match args.no_start {
         true => start::disabled(&machine),
@@ -211,6 +221,10 @@ fn take_own_options(args: &mut InstallArgs) -> Result<(), CommandError> {
             args.root = Some(folder.ok_or_else(|| CommandError::new("--root is not a directory"))?.into());
         } else if let Some(folder) = word.as_bytes().strip_prefix(b"--root=") {
             args.root = Some(OsStr::from_bytes(folder).into());
+        } else if text == "--unset" {
+            args.unset.push(words.next().unwrap_or_default().to_string_lossy().into_owned());
+        } else if let Some(name) = text.strip_prefix("--unset=") {
+            args.unset.push(name.to_owned());
         } else if text == "--user" {
             args.user = Some(words.next().unwrap_or_default().to_string_lossy().into_owned());
         } else if let Some(name) = text.strip_prefix("--user=") {
@@ -449,8 +463,14 @@ mod tests {
     #[test]
     fn a_root_that_is_not_utf8_keeps_its_bytes() {
         let options = vec![OsStr::from_bytes(b"--root=/m\xe4rz").to_owned()];
-        let mut args =
-            InstallArgs { root: None, no_start: false, user: None, role: ServiceRole::Server, options };
+        let mut args = InstallArgs {
+            root: None,
+            no_start: false,
+            user: None,
+            unset: Vec::new(),
+            role: ServiceRole::Server,
+            options,
+        };
         take_own_options(&mut args).unwrap();
         assert_eq!(args.root.unwrap().as_os_str().as_bytes(), b"/m\xe4rz");
     }
