@@ -46,6 +46,8 @@ pub(crate) struct Settings {
     pub qos: Qos,
     /// How their messages are handled.
     pub inbox: inbox::Settings,
+    /// Whether the pod has chosen an order. The default one is strict, but not for requests.
+    pub has_chosen_order: bool,
 }
 
 /// The topic filters that a container's variables name.
@@ -96,7 +98,8 @@ impl Settings {
         let manifest_qos = client.spin_trigger.map_or("", |(_, qos)| qos.trim());
         let qos = inbox.qos.or_else(|| parse_qos(manifest_qos));
         let qos = qos.ok_or_else(|| SubscriptionError::Qos(manifest_qos.to_owned()))?;
-        Ok(Self { broker, identity, expiry, filters: subscriptions, qos, inbox })
+        let has_chosen_order = variables.get("SAMPAN_MQTT_ORDER").is_some();
+        Ok(Self { broker, identity, expiry, filters: subscriptions, qos, inbox, has_chosen_order })
     }
 
     /// What a connection with this client ID asks for.

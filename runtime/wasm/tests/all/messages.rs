@@ -240,6 +240,7 @@ async fn a_handler_that_nothing_would_call_does_not_start_and_one_with_a_schedul
 async fn messages_that_were_not_handled_reach_the_next_pod() {
     let mut site = Site::subscribing(Handler::Sdk).await;
     site.config.resources.memory_limit_bytes = Some(32 << 20);
+    site.set("SAMPAN_MQTT_ORDER", "relaxed");
     site.own("Deployment", "alarm");
     let first = site.start_ready("alarm-bcdfghjklm-bbbbb").await;
     for payload in ["needs fix", "trap", "grow"] {
@@ -273,6 +274,22 @@ async fn messages_that_were_not_handled_reach_the_next_pod() {
     site.config.resources.memory_limit_bytes = Some(64 << 20);
     let third = site.start("alarm-dfghjklmbc-ddddd").await;
     site.logs(&third, "handled in/a xxx", 1).await;
+}
+
+#[ignore = "needs Debian's mosquitto; .ci/run runs it"]
+#[tokio::test]
+async fn an_old_command_that_is_retried_does_not_win_over_a_newer_one() {
+    let mut site = Site::subscribing(Handler::Sdk).await;
+    let id = site.start_ready("valve").await;
+    site.publish("in/a", "needs fix").await;
+    site.publish("in/a", "newer").await;
+    site.publish("in/b", "other").await;
+    site.logs(&id, "handled in/b other", 1).await;
+    site.logs(&id, "called in/a needs fix", 2).await;
+    assert_eq!(site.lines(&id, "called in/a newer").await, [""; 0]);
+    site.write("config/fix", "");
+    site.logs(&id, "handled in/a newer", 1).await;
+    assert!(site.lines(&id, "handled in/a").await[0].contains("needs fix"));
 }
 
 #[ignore = "needs Debian's mosquitto; .ci/run runs it"]

@@ -73,8 +73,12 @@ impl Subscriber {
         });
         let (restored, spool) = opened.await?;
         let own = Channel::new(shared.clone(), claim, &settings.filters);
+        let mut inbox = Inbox::new(Policy { max_bytes, ..settings.inbox.policy });
+        if !settings.has_chosen_order {
+            inbox.leave_requests_unordered();
+        }
         let mut subscriber = Self {
-            inbox: Inbox::new(Policy { max_bytes, ..settings.inbox.policy }),
+            inbox,
             adoption: Adoption::default(),
             outbound: Outbound::new(&own.session.client_id),
             commands: Publishers::attach(shared.publishers(), &settings.broker, &own.session.client_id),

@@ -191,15 +191,15 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Gives up a message without attempts left, if the inbox is crowded.
+    /// Gives up a message without attempts left, if it holds up another one or the inbox is crowded.
     pub(super) fn next_discard(&mut self, now: Instant) -> Option<Action<T>> {
         self.policy.max_attempts?;
         let failed = || self.lanes.firsts().filter(|(_, entry)| entry.failures > 0);
-        if self.store.blocked_at.is_none() && failed().count() < CROWD {
-            return None;
-        }
+        let is_crowded = self.store.blocked_at.is_some() || failed().count() >= CROWD;
+        let is_in_the_way =
+            |(key, entry): &(Key, &Entry)| is_crowded || self.lanes.in_lane_of(*key, entry).nth(1).is_some();
         let has_dead_letters = self.policy.has_dead_letters;
-        let (key, _) = failed().find(|(_, entry)| match entry.state {
+        let (key, _) = failed().filter(is_in_the_way).find(|(_, entry)| match entry.state {
             // With dead letters the user wants to keep what can be kept.
             State::Held => !has_dead_letters || self.is_blocked(now),
             State::Due(_) | State::Paused(_) => !has_dead_letters && self.is_exhausted(entry.failures),

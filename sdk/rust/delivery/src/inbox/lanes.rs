@@ -16,6 +16,8 @@ pub(super) enum Lane {
 
 pub(super) struct Lanes {
     order: Order,
+    /// Whether requests wait for the earlier messages of their topic.
+    pub orders_requests: bool,
     firsts: BTreeMap<Key, Entry>,
     waiting: BTreeMap<Key, Entry>,
     all: BTreeSet<(Lane, Key)>,
@@ -36,6 +38,7 @@ impl Lanes {
     pub(super) fn new(order: Order) -> Self {
         Self {
             order,
+            orders_requests: order == Order::Strict,
             firsts: BTreeMap::new(),
             waiting: BTreeMap::new(),
             all: BTreeSet::new(),
@@ -49,8 +52,9 @@ impl Lanes {
     pub(super) fn lane_of(&self, key: Key, entry: &Entry) -> Lane {
         let is_ordered = match self.order {
             _ if entry.state == State::Held => false,
+            _ if entry.summary.is_request && !self.orders_requests => false,
             Order::Strict => true,
-            Order::Relaxed => entry.failures == 0 && !entry.summary.is_request,
+            Order::Relaxed => entry.failures == 0,
         };
         if is_ordered { Lane::Topic(entry.summary.topic) } else { Lane::Alone(key) }
     }
@@ -61,6 +65,11 @@ impl Lanes {
 
     pub(super) fn first_in(&self, lane: Lane) -> Option<Key> {
         keys_in(&self.all, lane).next()
+    }
+
+    /// The keys in the lane of an entry.
+    pub(super) fn in_lane_of(&self, key: Key, entry: &Entry) -> impl Iterator<Item = Key> {
+        keys_in(&self.all, self.lane_of(key, entry))
     }
 
     /// The first entry of each lane, the oldest first.

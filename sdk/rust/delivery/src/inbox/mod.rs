@@ -147,6 +147,12 @@ impl<T> Inbox<T> {
         }
     }
 
+    /// Lets requests, which have a response topic, run beside the other messages of their topic in strict order too. Then a handler
+    /// may serve several at once, and send one to the topic that it is handling. Call it before the first message.
+    pub fn leave_requests_unordered(&mut self) {
+        self.lanes.orders_requests = false;
+    }
+
     /// Whether it takes another message.
     pub fn has_room(&self) -> bool {
         self.holds_less_than(self.policy.max_messages, self.policy.max_bytes)

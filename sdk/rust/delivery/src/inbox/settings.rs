@@ -43,7 +43,7 @@ pub enum Order {
 pub enum Discard {
     /// At once.
     Always,
-    /// Only while many failed messages wait, or the store is full. Until then it is tried again.
+    /// Only while it holds up another, many failed messages wait, or the store is full. Until then it is tried again.
     WhenCrowded,
 }
 
@@ -88,7 +88,7 @@ impl std::error::Error for InvalidVariable {}
 impl Policy {
     /// The defaults of a handler that the node calls.
     pub const HANDLER: Self = Self {
-        order: Order::Relaxed,
+        order: Order::Strict,
         max_attempts: None,
         has_dead_letters: false,
         discard: Discard::WhenCrowded,
@@ -101,7 +101,6 @@ impl Policy {
 
     /// The defaults of a script.
     pub const SCRIPT: Self = Self {
-        order: Order::Strict,
         discard: Discard::Always,
         storing: Storing::Late,
         concurrency: 64,

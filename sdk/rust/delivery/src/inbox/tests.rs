@@ -4,7 +4,8 @@ use super::attempts::RETRY_SPACING;
 use super::storing::{BLOCKED_AFTER, MAX_HELD, PATIENCE, STORE_AFTER};
 use super::*;
 
-const POLICY: Policy = Policy { concurrency: 2, max_bytes: 100_000, ..Policy::HANDLER };
+const POLICY: Policy =
+    Policy { order: Order::Relaxed, concurrency: 2, max_bytes: 100_000, ..Policy::HANDLER };
 const SCRIPT: Policy = Policy { max_attempts: Some(3), max_bytes: 100_000, ..Policy::SCRIPT };
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -273,6 +274,21 @@ fn skipped_messages_are_fetched_after_the_others_have_had_an_attempt_or_their_ti
     assert!(!run.0.wants_redelivery(Origin::Own, run.1 + MAX_FINAL_CATCH_UP), "it is half full");
     run.0.mode = Mode::Leaving;
     assert!(run.0.wants_redelivery(Origin::Own, run.1 + MAX_FINAL_CATCH_UP));
+}
+
+#[test]
+fn by_default_a_handler_gets_no_message_after_a_newer_one_of_its_topic_and_requests_do_not_wait() {
+    let mut run = Run::new(Policy::HANDLER, &[]);
+    run.0.leave_requests_unordered();
+    let mut request = Message::new("a", "");
+    request.properties.response_topic = Some("response".to_owned());
+    for message in [Message::new("a", "open"), Message::new("a", "close"), request] {
+        run.receive(message, Disposition::Handle);
+    }
+    assert_eq!(run.actions(), "call 1, call 3");
+    assert!(!run.finish(1, Outcome::Failed).contains("call"));
+    assert!(run.after(SECOND).ends_with("call 1"));
+    assert!(run.finish(1, Outcome::Handled).ends_with("call 2"));
 }
 
 #[test]
