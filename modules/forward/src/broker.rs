@@ -76,6 +76,7 @@ impl Broker {
         let mut client =
             client.map_err(|error| format!("failed to prepare the connection to the broker: {error}"))?;
         client.negotiate_version();
+        client.ask_for_arrival_times();
         client.set_acknowledge(Acknowledge::Manually);
         client.set_receive_maximum(config.max_undelivered);
         client.set_write_delay(FAREWELL);

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use sampan_guest::problems::{Cause, Problem};
 use serde_json::{Map, Value as Json};
@@ -29,8 +29,8 @@ const RESERVE_BYTES: usize = 64 << 10;
 pub enum Subject {
     /// With the output that has refused it, unless it has reached none.
     Reading(Reading, Option<String>),
-    /// A topic and a payload.
-    Message(String, Vec<u8>),
+    /// A topic, a payload, and when the gateway has received it, as the time since 1970.
+    Message(String, Vec<u8>, Option<Duration>),
     /// A line of the file that cannot be tried again.
     Unusable(String),
 }
@@ -184,7 +184,7 @@ fn report(subject: &Subject, reason: &str) -> String {
             format!("a reading {:.100} for {output}", reading.series.measurement)
         }
         Subject::Reading(reading, None) => format!("a reading {:.100}", reading.series.measurement),
-        Subject::Message(topic, _) => format!("a message from {topic:.200}"),
+        Subject::Message(topic, ..) => format!("a message from {topic:.200}"),
         Subject::Unusable(_) => "a line of retry.jsonl".into(),
     };
     format!("{}: {reason}", what.escape_debug())
@@ -264,8 +264,11 @@ fn encode(subject: &Subject, reason: &str) -> String {
             }
             add("reading", text.trim_end());
         }
-        Subject::Message(topic, payload) => {
+        Subject::Message(topic, payload, arrival_time) => {
             add("topic", topic);
+            if let Some(time) = arrival_time {
+                add("arrived", &humantime::format_rfc3339_nanos(UNIX_EPOCH + *time).to_string());
+            }
             match str::from_utf8(payload) {
                 Ok(text) if text.len() <= MAX_PAYLOAD_BYTES => add("payload", text),
                 _ => add("beginning", &String::from_utf8_lossy(payload.get(..1024).unwrap_or(payload))),
@@ -279,7 +282,9 @@ fn decode(line: &str) -> Option<Subject> {
     let record = json::value(line).ok()?;
     let text = |key: &str| record.get(key)?.as_str();
     let Some(rest) = text("reading") else {
-        return Some(Subject::Message(text("topic")?.into(), text("payload")?.into()));
+        let arrived = text("arrived")
+            .and_then(|time| humantime::parse_rfc3339(time).ok()?.duration_since(UNIX_EPOCH).ok());
+        return Some(Subject::Message(text("topic")?.into(), text("payload")?.into(), arrived));
     };
     let parsed = match json::parse(rest, &Layout::Readings, 0) {
         Ok(mut all) => all.pop()?,
@@ -318,7 +323,7 @@ mod tests {
         let subjects = [
             Subject::Reading(line::reading("m,t=x a=1i,b=1 5"), Some("db".into())),
             Subject::Reading(comment, None),
-            Subject::Message("a/b".into(), b"two\nlines".into()),
+            Subject::Message("a/b".into(), b"two\nlines".into(), Some(Duration::new(1_798_445_700, 1))),
         ];
         let mut rejected = Rejected::new(data.path(), 1000);
         subjects.iter().for_each(|subject| rejected.add(subject, "why", Duration::ZERO));
@@ -341,7 +346,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let mut rejected = Rejected::new(data.path(), 10);
         for payload in ["first", "second"] {
-            rejected.add(&Subject::Message("t".into(), payload.into()), "why", Duration::ZERO);
+            rejected.add(&Subject::Message("t".into(), payload.into(), None), "why", Duration::ZERO);
         }
         let text = fs::read_to_string(data.path().join("rejected.jsonl")).unwrap();
         assert!(text.contains("first") && !text.contains("second"));

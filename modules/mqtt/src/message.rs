@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
+use std::num::NonZeroU64;
 
-use sampan_mqtt_wire::Qos;
 use sampan_mqtt_wire::server::Publish;
+use sampan_mqtt_wire::{ARRIVAL_TIME, Qos};
 use sha2::{Digest as _, Sha512};
 
 use crate::memory::{Budget, Lease};
@@ -29,6 +30,8 @@ pub struct Message {
     pub qos: Qos,
     pub retain: bool,
     pub expiry: Option<Expiry>,
+    /// When a client or a bridge has sent it, in nanoseconds since 1970.
+    pub arrival_time: Option<NonZeroU64>,
     pub lease: OnceCell<Lease>,
 }
 
@@ -37,6 +40,17 @@ pub struct Expiry {
     /// The time of arrival, in seconds since 1970.
     pub since: u64,
     pub seconds: u32,
+}
+
+/// An encoded user property.
+pub fn user_property(name: &str, value: &str) -> Vec<u8> {
+    const USER_PROPERTY: u8 = 0x26;
+    let mut encoded = vec![USER_PROPERTY];
+    for text in [name, value] {
+        encoded.extend((text.len() as u16).to_be_bytes());
+        encoded.extend(text.as_bytes());
+    }
+    encoded
 }
 
 /// How a queue delivers a message: what its subscriptions were when the message arrived.
@@ -58,7 +72,17 @@ impl Message {
     /// A retained message of the broker itself.
     pub fn status(topic: String, payload: String, qos: Qos) -> Self {
         let (properties, payload, lease) = (Vec::new(), payload.into_bytes(), OnceCell::new());
-        Self { sequence: 0, topic, properties, payload, qos, retain: true, expiry: None, lease }
+        Self {
+            sequence: 0,
+            topic,
+            properties,
+            payload,
+            qos,
+            retain: true,
+            expiry: None,
+            arrival_time: None,
+            lease,
+        }
     }
 
     pub fn received(topic: String, publish: Publish<'_>, unix_time: u64) -> Self {
@@ -70,6 +94,7 @@ impl Message {
             qos: publish.qos,
             retain: publish.retain,
             expiry: publish.expiry.map(|seconds| Expiry { since: unix_time, seconds }),
+            arrival_time: None,
             lease: OnceCell::new(),
         }
     }
@@ -92,6 +117,11 @@ impl Message {
 
     pub fn has_expired(&self, unix_time: u64) -> bool {
         self.expiry.is_some_and(|expiry| unix_time.saturating_sub(expiry.since) > expiry.seconds.into())
+    }
+
+    /// Its time of arrival as an encoded property, for a client that has asked for it.
+    pub fn arrival_property(&self) -> Vec<u8> {
+        self.arrival_time.map(|time| user_property(ARRIVAL_TIME, &time.to_string())).unwrap_or_default()
     }
 
     /// The packet for a target, still without an identifier or an alias.

@@ -1,5 +1,7 @@
 //! Turns a message into readings, and gives them to the windows and the outputs.
 
+use std::time::Duration;
+
 use sampan_guest::mqtt::Message;
 use sampan_telegraf::Now;
 
@@ -51,6 +53,11 @@ struct Identities {
     is_current: bool,
 }
 
+/// The time of a message's readings that have none: when the broker has received it, if it says so. It may have waited for days.
+fn arrival_time(message: &Message, now: Now) -> Duration {
+    message.arrival_time().unwrap_or(now.unix)
+}
+
 impl Pipeline {
     /// Notes that a connection to the broker begins.
     pub fn connected(&mut self) {
@@ -89,12 +96,20 @@ impl Pipeline {
         for input in inputs.iter().filter(|input| input.takes(&message.topic)) {
             is_wanted = true;
             if let Err((payload, reason)) = self.parse(input, message, &mut identities, now) {
-                self.rejected.add(&Subject::Message(message.topic.clone(), payload), &reason, now.running);
+                self.rejected.add(
+                    &Subject::Message(message.topic.clone(), payload, Some(arrival_time(message, now))),
+                    &reason,
+                    now.running,
+                );
             }
         }
         self.inputs = inputs;
         if !is_wanted {
-            let subject = Subject::Message(message.topic.clone(), message.payload.clone());
+            let subject = Subject::Message(
+                message.topic.clone(),
+                message.payload.clone(),
+                Some(arrival_time(message, now)),
+            );
             self.rejected.add(&subject, "its topic is no longer among the topics", now.running);
         }
         for identity in [identities.timed, identities.untimed].iter().filter(|identity| identity.is_used) {
@@ -115,7 +130,7 @@ impl Pipeline {
             return Err(refuse("it is larger than 256 KiB"));
         }
         let topic = Topic::parse(&message.topic, &input.topic_rules).map_err(|error| refuse(&error))?;
-        let arrival = nanoseconds(now.unix);
+        let arrival = nanoseconds(arrival_time(message, now));
         if let Some(parser) = &input.parser {
             let bytes = MAX_READINGS_BYTES / self.sinks.outputs.len().max(1);
             let limit = Limit { bytes, reading_bytes: READING_BYTES + topic.bytes() };

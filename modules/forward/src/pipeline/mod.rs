@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use sampan_guest::mirrored;
 use sampan_guest::mqtt::Message;
+use sampan_guest::mqtt::wire::ARRIVAL_TIME;
 use sampan_guest::problems::{Cause, Problem};
 use sampan_telegraf::Now;
 
@@ -281,8 +282,13 @@ impl Pipeline {
 
     fn resubmit(&mut self, subject: Subject, now: Now) {
         let reason = match &subject {
-            Subject::Message(topic, payload) => {
-                return self.take(&Message::new(topic, payload.as_slice()), Origin::default(), now);
+            Subject::Message(topic, payload, arrival_time) => {
+                let mut message = Message::new(topic, payload.as_slice());
+                message
+                    .properties
+                    .user
+                    .extend(arrival_time.map(|time| (ARRIVAL_TIME.to_owned(), time.as_nanos().to_string())));
+                return self.take(&message, Origin::default(), now);
             }
             Subject::Reading(reading, None) => return self.sinks.add(reading, self.sequence, now.running),
             Subject::Reading(reading, Some(id)) => {

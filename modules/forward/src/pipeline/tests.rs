@@ -45,6 +45,18 @@ fn reasons(pipeline: &mut Pipeline) -> Vec<String> {
 }
 
 #[test]
+fn a_reading_without_a_timestamp_gets_the_time_at_which_the_broker_has_received_it() {
+    let data = TempDir::new().unwrap();
+    let mut pipeline = open(&data, DATABASE);
+    let mut message = Message::new("modbus/m/1/readings", "m f=1\nm f=2 7");
+    message.properties.user.push((ARRIVAL_TIME.to_owned(), "1234".to_owned()));
+    pipeline.next_sequence();
+    pipeline.take(&message, Origin::default(), NOW);
+    take(&mut pipeline, "m f=3");
+    assert_eq!(deliver(&mut pipeline, 0), ["m f=1 1234", "m f=2 7", "m f=3 5000000000"]);
+}
+
+#[test]
 fn a_message_is_safe_once_every_output_that_wants_it_has_it() {
     let data = TempDir::new().unwrap();
     let mut pipeline = open(

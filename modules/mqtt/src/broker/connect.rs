@@ -45,6 +45,7 @@ impl Broker {
             }
             login => login?,
         };
+        self.connection(id)?.wants_arrival_times = frame.has_connect_property(sampan_mqtt_wire::ARRIVAL_TIME);
         let settings = self.config.listeners.get(listener).cloned().ok_or_else(Ending::gone)?;
         let admitted = self.authenticate(id, listener, &settings, &login).and_then(|admission| {
             if frame.is_version_3_1() && login.client_id.is_empty() {

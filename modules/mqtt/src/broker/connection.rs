@@ -71,6 +71,8 @@ pub struct Connection {
     /// What the peer accepts.
     pub window: usize,
     pub max_packet_bytes: usize,
+    /// Whether its client has asked for the time at which each message has arrived.
+    pub wants_arrival_times: bool,
     pub max_qos: Qos,
     pub max_aliases: usize,
     /// The queue of each message in flight.
@@ -106,6 +108,7 @@ impl Connection {
             wrote_at: now,
             window: 0,
             max_packet_bytes: usize::MAX,
+            wants_arrival_times: false,
             max_qos: Qos::ExactlyOnce,
             max_aliases: 0,
             in_flight: BTreeMap::new(),

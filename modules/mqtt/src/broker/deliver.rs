@@ -366,6 +366,9 @@ impl Broker {
         let mut all_too_small = true;
         for (holder, connection) in self.receivers(id) {
             let mut packet = message.packet(target, self.unix_time);
+            if connection.wants_arrival_times {
+                packet.properties.to_mut().extend(message.arrival_property());
+            }
             packet.qos = packet.qos.min(connection.max_qos);
             packet.topic =
                 packet.topic.strip_prefix(self.mount_point(connection.role)).unwrap_or(packet.topic);

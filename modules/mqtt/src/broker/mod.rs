@@ -79,6 +79,8 @@ pub struct Broker {
     retry: Option<Duration>,
     system_topics_at: Option<Duration>,
     unix_time: u64,
+    /// The time of arrival of the next message, in nanoseconds since 1970.
+    arrival_time: u64,
     random: u64,
     counters: Counters,
     traffic: system::Traffic,
@@ -109,8 +111,9 @@ fn earliest(deadline: &mut Option<Duration>, time: Duration) {
 
 impl Broker {
     /// Sets the time since the broker's start, and the seconds since 1970.
-    pub fn set_time(&mut self, now: Duration, unix_time: u64) {
-        (self.state.now, self.unix_time) = (now, unix_time);
+    pub fn set_time(&mut self, now: Duration, since_1970: Duration) {
+        (self.state.now, self.unix_time) = (now, since_1970.as_secs());
+        self.arrival_time = u64::try_from(since_1970.as_nanos()).unwrap_or_default();
     }
 
     /// Admits a new connection of a listener, unless there are too many.

@@ -70,6 +70,9 @@ impl Broker {
             return self.take_in(id, Message::status(String::new(), String::new(), publish.qos), packet);
         }
         let mut message = Message::received(topic, publish, self.unix_time);
+        // A database keeps only one of two readings with the same time, and the clock is read once for many messages.
+        self.arrival_time += 1;
+        message.arrival_time = std::num::NonZeroU64::new(self.arrival_time);
         message.retain &= self.config.retain_available && arrival == Arrival::Publish;
         self.take_in(id, message, packet)
     }

@@ -62,6 +62,7 @@ impl Broker {
             // A stored session or a bridge may subscribe to them.
             system_topics_at: Some(Duration::ZERO),
             unix_time: 0,
+            arrival_time: 0,
             random,
             counters: super::Counters::default(),
             traffic: Default::default(),

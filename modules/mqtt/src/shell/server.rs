@@ -136,7 +136,8 @@ impl Server {
         let mut events = Vec::new();
         loop {
             self.now = Duration::from_nanos(monotonic_clock::now().saturating_sub(self.started));
-            self.broker.set_time(self.now, wall_clock::now().seconds);
+            let wall_time = wall_clock::now();
+            self.broker.set_time(self.now, Duration::new(wall_time.seconds, wall_time.nanoseconds));
             let is_checking = self.now >= self.checked_at + CHECK_INTERVAL;
             if is_checking && let Some(settings) = self.check_files(edits) {
                 return Stop::Reconfigured(Box::new(settings));

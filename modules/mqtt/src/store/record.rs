@@ -1,13 +1,15 @@
 //! The records of the log, and their bytes. Numbers are little-endian, and strings and lists follow their length.
 //!
-//! This is a stored format: a new field needs a new kind of record.
+//! This is a stored format: a new field needs a new kind of record. A message's time of arrival is stored as its first user property
+//! instead, which version 0.7 can still read after an upgrade was rolled back.
 
 use std::cell::OnceCell;
+use std::num::NonZeroU64;
 
 use sampan_mqtt_wire::Qos;
 use sampan_mqtt_wire::server::Options;
 
-use crate::message::{Expiry, Message, QueueId, Sequence, Target};
+use crate::message::{Expiry, Message, QueueId, Sequence, Target, user_property};
 
 const MESSAGE: u8 = 1;
 const SESSION: u8 = 2;
@@ -17,6 +19,9 @@ const UNSUBSCRIBE: u8 = 5;
 const PROGRESS: u8 = 6;
 const RECEIPT: u8 = 7;
 const RELEASE: u8 = 8;
+
+/// The name of the stored property with a message's time of arrival, and the number of its hexadecimal digits.
+const ARRIVAL: (&str, usize) = ("@", 16);
 
 /// A session, and the identifier of a message of QoS 2 from its client.
 type Receipt = (QueueId, u16);
@@ -159,10 +164,20 @@ impl<'a> Fields<'a> {
         let receipt = if has_receipt { Some((self.queue()?, self.number()?)) } else { None };
         let expiry =
             if expires { Some(Expiry { since: self.number()?, seconds: self.number()? }) } else { None };
-        let (topic, properties, payload) =
-            (self.string()?.to_owned(), self.field()?.to_vec(), self.0.to_vec());
-        let message =
-            Message { sequence, topic, properties, payload, qos, retain, expiry, lease: OnceCell::new() };
+        let topic = self.string()?.to_owned();
+        let (arrival_time, properties) = split_arrival_time(self.field()?);
+        let (properties, payload) = (properties.to_vec(), self.0.to_vec());
+        let message = Message {
+            sequence,
+            topic,
+            properties,
+            payload,
+            qos,
+            retain,
+            expiry,
+            arrival_time,
+            lease: OnceCell::new(),
+        };
         Some((message, is_retained, receipt))
     }
 
@@ -174,6 +189,21 @@ impl<'a> Fields<'a> {
             stage: *[Stage::Published, Stage::Released].get(usize::from(self.byte()?))?,
         })
     }
+}
+
+fn arrival_property(time: u64) -> Vec<u8> {
+    user_property(ARRIVAL.0, &format!("{time:0digits$x}", digits = ARRIVAL.1))
+}
+
+/// The time of arrival with which stored properties begin, and the others.
+fn split_arrival_time(properties: &[u8]) -> (Option<NonZeroU64>, &[u8]) {
+    let split = || {
+        let example = arrival_property(0);
+        let (head, _) = example.split_at(example.len() - ARRIVAL.1);
+        let (digits, others) = properties.strip_prefix(head)?.split_at_checked(ARRIVAL.1)?;
+        Some((NonZeroU64::new(u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?), others))
+    };
+    split().unwrap_or((None, properties))
 }
 
 fn flags(qos: Qos, retain: bool, [a, b, c]: [bool; 3]) -> u8 {
@@ -198,7 +228,10 @@ impl Record<'_> {
                 if let Some(expiry) = message.expiry {
                     writer.number(expiry.since).number(expiry.seconds);
                 }
-                writer.field(message.topic.as_bytes()).field(&message.properties).put(&message.payload)
+                let mut properties =
+                    message.arrival_time.map(|time| arrival_property(time.get())).unwrap_or_default();
+                properties.extend(&message.properties);
+                writer.field(message.topic.as_bytes()).field(&properties).put(&message.payload)
             }
             Self::Session(SessionRecord { name, user, port, expiry, away }) => {
                 writer.put(&[SESSION]).field(name.as_bytes()).number(port).number(expiry).number(away);

@@ -142,6 +142,12 @@ impl Client {
         self.session.receive_maximum = Some(count.get());
     }
 
+    /// With MQTT 5, asks the broker `sampan/mqtt` for each message's [time of arrival](Message::arrival_time). Call it before the
+    /// first poll.
+    pub fn ask_for_arrival_times(&mut self) {
+        self.session.connect_properties = vec![(wire::ARRIVAL_TIME.to_owned(), String::new())];
+    }
+
     /// Tries MQTT 5 for each connection, and MQTT 3.1.1 if the broker does not accept that, instead of
     /// [`Options::version`]. Call it before the first poll.
     pub fn negotiate_version(&mut self) {

@@ -42,7 +42,7 @@ impl Connection {
         let timeout = session.options.timeout;
         let mut connect = Connect { max_in_flight: session.receive_maximum, ..session.options.connect() };
         connect.session_expiry.take_if(|_| session.is_clean);
-        link.send(&Packet::connect(&connect)?.encode(), timeout)?;
+        link.send(&Packet::connect_with(&connect, &session.connect_properties)?.encode(), timeout)?;
         let (answer, stable) = (Some(Deadline::after(timeout)), Deadline::after(STABLE));
         let acknowledged = session.dispatch.sender.acknowledged;
         Ok(Self { link, input: Vec::new(), unwanted: 0, ping: None, answer, stable, acknowledged })

@@ -11,5 +11,6 @@ pub mod topic;
 pub use cloud::default_alpn;
 pub use message::{Message, Properties, Qos, Version};
 pub use packet::{
-    Capabilities, Connect, DUPLICATE, Limits, MAX_PACKET_BYTES, Packet, invalid, kind, malformed, reason,
+    ARRIVAL_TIME, Capabilities, Connect, DUPLICATE, Limits, MAX_PACKET_BYTES, Packet, invalid, kind,
+    malformed, reason,
 };

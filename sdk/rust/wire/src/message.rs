@@ -37,6 +37,12 @@ pub struct Message {
 }
 
 impl Message {
+    /// When the broker has received it, as the time since 1970, if the broker [says so](crate::ARRIVAL_TIME).
+    pub fn arrival_time(&self) -> Option<std::time::Duration> {
+        let (_, nanoseconds) = self.properties.user.iter().rfind(|(name, _)| name == crate::ARRIVAL_TIME)?;
+        nanoseconds.parse().ok().map(std::time::Duration::from_nanos)
+    }
+
     /// A message that is delivered at least once and not retained.
     pub fn new(topic: impl Into<String>, payload: impl Into<Vec<u8>>) -> Self {
         let (topic, payload) = (topic.into(), payload.into());

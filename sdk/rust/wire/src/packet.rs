@@ -26,6 +26,9 @@ pub mod kind {
 
 /// The flag of a PUBLISH that may have been sent before.
 pub const DUPLICATE: u8 = 8;
+/// The name of a user property. In a CONNECT, it asks the broker `sampan/mqtt` to add it to each message, with the time at which the
+/// broker has received that message, in nanoseconds since 1970. Other brokers ignore it.
+pub const ARRIVAL_TIME: &str = "sampan-arrival-time";
 /// The protocol's limit.
 pub const MAX_PACKET_BYTES: u32 = (1 << 28) - 1;
 
@@ -250,6 +253,11 @@ impl Packet {
 
     /// A CONNECT.
     pub fn connect(options: &Connect<'_>) -> io::Result<Self> {
+        Self::connect_with(options, &[])
+    }
+
+    /// A CONNECT with user properties, which only MQTT 5 has.
+    pub fn connect_with(options: &Connect<'_>, user: &[(String, String)]) -> io::Result<Self> {
         let mut flags = if options.session_expiry.is_none() { 0x02 } else { 0 };
         let mut payload = text(options.client_id)?;
         if let Some(will) = options.will {
@@ -266,7 +274,8 @@ impl Packet {
             options.max_packet_bytes.map(|bytes| [&[MAXIMUM_PACKET_SIZE][..], &bytes.to_be_bytes()].concat()),
             options.max_in_flight.map(|count| [&[RECEIVE_MAXIMUM][..], &count.to_be_bytes()].concat()),
         ];
-        let own = section(options.version, &own.map(Option::unwrap_or_default).concat());
+        let user = properties(&Properties { user: user.to_vec(), ..Properties::default() })?;
+        let own = section(options.version, &[own.map(Option::unwrap_or_default).concat(), user].concat());
         let head = [options.version as u8, flags];
         let body = [&text("MQTT")?[..], &head, &options.keep_alive.to_be_bytes(), &own, &payload].concat();
         Ok(Self::new(kind::CONNECT, &body))

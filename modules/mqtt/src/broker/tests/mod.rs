@@ -119,11 +119,11 @@ impl Lab {
             rounds = if deadline > self.now { 0 } else { rounds + 1 };
             assert!(rounds < 1000, "the broker never rests");
             self.now = self.now.max(deadline);
-            self.broker.set_time(self.now, self.now.as_secs());
+            self.broker.set_time(self.now, self.now);
             self.broker.step();
         }
         self.now = end;
-        self.broker.set_time(end, end.as_secs());
+        self.broker.set_time(end, end);
     }
 
     fn send(&mut self, peer: &Peer, packet: &Packet) {
@@ -284,4 +284,26 @@ fn a_silent_client_is_disconnected_and_its_will_is_published() {
     assert_eq!(lab.numbers(&mut reader), up_to(0));
     lab.wait(Duration::from_secs(2));
     assert_eq!(lab.numbers(&mut reader), [7]);
+}
+
+#[test]
+fn only_a_client_that_asks_gets_the_times_at_which_queued_messages_have_arrived() {
+    let mut lab = Lab::new("");
+    lab.register("plain", "t");
+    lab.register("asking", "t");
+    let mut writer = lab.connect(&login("writer"));
+    for number in 0..2 {
+        lab.wait(Duration::from_secs(60));
+        lab.publish(&mut writer, &numbered("t", number, 1));
+    }
+    lab.crash();
+    let mut plain = lab.connect(&login("plain"));
+    assert_eq!(lab.message(&mut plain).unwrap().0.properties.user, []);
+
+    let mut asking =
+        Peer { id: lab.broker.accept(0, PEER).unwrap(), version: Version::V5, input: Vec::new(), last_id: 0 };
+    let property = (sampan_mqtt_wire::ARRIVAL_TIME.to_owned(), String::new());
+    lab.send(&asking, &Packet::connect_with(&login("asking"), &[property]).unwrap());
+    let seconds = [(); 2].map(|()| lab.message(&mut asking).unwrap().0.arrival_time().unwrap().as_secs());
+    assert_eq!(seconds, [60, 120]);
 }

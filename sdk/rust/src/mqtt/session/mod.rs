@@ -39,6 +39,8 @@ pub(super) struct Session {
     pub max_qos: Qos,
     /// The most unacknowledged messages that a broker of MQTT 5 may send.
     pub receive_maximum: Option<u16>,
+    /// The user properties of its CONNECT.
+    pub connect_properties: Vec<(String, String)>,
     /// Whether the broker is to keep no session.
     pub is_clean: bool,
     /// Whether subscriptions of MQTT 5 ask for Retain As Published.
@@ -64,6 +66,7 @@ impl Session {
             is_resumed: false,
             max_qos: Qos::ExactlyOnce,
             receive_maximum: None,
+            connect_properties: Vec::new(),
             is_clean: false,
             retains_as_published: false,
             subscriptions: Subscriptions::new(Resubscribe::All, SUBSCRIPTION_IDS),

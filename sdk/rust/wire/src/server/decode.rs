@@ -127,6 +127,17 @@ impl<'a> Frame<'a> {
         self.kind == kind::CONNECT && self.body.starts_with(b"\0\x06MQIsdp")
     }
 
+    /// Whether it is a CONNECT of MQTT 5 with a user property of this name.
+    pub fn has_connect_property(self, name: &str) -> bool {
+        let mut reader = Reader(self.body);
+        let (Ok("MQTT"), Some([5, _, _, _])) = (reader.string(), reader.array()) else { return false };
+        let is_wanted = |(id, value)| id == USER_PROPERTY && Reader(value).field() == Some(name.as_bytes());
+        self.kind == kind::CONNECT
+            && reader
+                .section(Version::V5, CONNECT_PROPERTIES)
+                .is_ok_and(|section| section.iter().any(is_wanted))
+    }
+
     /// Decodes the first packet of a connection.
     ///
     /// # Errors
