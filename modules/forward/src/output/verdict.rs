@@ -52,7 +52,9 @@ pub fn verdict(output: &Output, response: &Response) -> Verdict {
         (Api::Influx1 { .. } | Api::Influx2 { .. }, _) => {
             has_markup || (response.is_html && !text.is_empty())
         }
-        (Api::Http { .. }, Format::JsonBatch { .. } | Format::JsonLine { .. }) => false,
+        (Api::Http { .. }, Format::JsonBatch { .. } | Format::JsonLine { .. }) if may_get_page(output) => {
+            false
+        }
         (Api::Http { .. }, _) => has_markup,
     };
     match (&output.api, response.status) {
@@ -75,6 +77,13 @@ pub fn verdict(output: &Output, response: &Response) -> Verdict {
         (_, 400..500) => Verdict::Denied,
         _ => Verdict::Unavailable,
     }
+}
+
+/// Whether a page can only be the server's own, because no portal has its certificate, or because the output asks for one.
+fn may_get_page(output: &Output) -> bool {
+    let asks_for_page =
+        |(name, value): &(String, String)| name.eq_ignore_ascii_case("accept") && value.contains("text/html");
+    output.servers.iter().all(|server| server.url.is_secure) || output.headers.iter().any(asks_for_page)
 }
 
 /// Whether a refusal is for the reading's time, whatever its series is.
@@ -118,6 +127,10 @@ mod tests {
         let json = output(
             "[[outputs.http]]\nurl = 'http://h'\ndata_format = 'json'\nnon_retryable_statuscodes = [409]",
         );
+        let secure = output("[[outputs.http]]\nurl = 'https://h'\ndata_format = 'json'");
+        let asking = output(
+            "[[outputs.http]]\nurl = 'http://h'\ndata_format = 'json'\nheaders = {Accept = 'text/html'}",
+        );
         for (output, status, body, expected) in [
             (&influx, 204, "", Verdict::Stored),
             (&influx, 200, "<html>", Verdict::Intercepted),
@@ -138,7 +151,10 @@ mod tests {
             (&remote, 200, "ok", Verdict::Stored),
             (&remote, 200, "<!DOCTYPE html>", Verdict::Intercepted),
             (&remote, 400, "unsupported path requested", Verdict::Misconfigured),
-            (&json, 200, "<html>", Verdict::Stored),
+            (&json, 200, "<html>", Verdict::Intercepted),
+            (&json, 200, "ok", Verdict::Stored),
+            (&secure, 200, "<html>", Verdict::Stored),
+            (&asking, 200, "<html>", Verdict::Stored),
             (&json, 302, "", Verdict::Intercepted),
             (&json, 400, "invalid: {\"tags\":{\"organization\":\"works\"}}", Verdict::Refused),
             (&json, 409, "", Verdict::Refused),
