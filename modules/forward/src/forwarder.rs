@@ -33,6 +33,8 @@ struct Forwarder {
     lag: Lag,
     recovery: Recovery,
     started: Instant,
+    /// Whether it takes no readings, because it lacks a processor that would change their values.
+    is_on_hold: bool,
     /// The last loss of a message, as a problem's message, and its time.
     loss: Option<(&'static str, Duration)>,
 }
@@ -78,6 +80,7 @@ impl Forwarder {
         let steady = Steady::new(&config);
         let broker = Broker::open(&config.broker, &config.inputs, &steady.filters, &storage.data, patience)?;
         log::info!("loaded the config");
+        let is_on_hold = config.processors.is_incomplete;
         let pipeline = Pipeline::open(config, storage, Duration::ZERO);
         let recovery = Recovery::open(&storage.data);
         Ok(Self {
@@ -87,6 +90,7 @@ impl Forwarder {
             lag: Lag::default(),
             recovery,
             started: Instant::now(),
+            is_on_hold,
             loss: None,
         })
     }
@@ -116,7 +120,9 @@ impl Forwarder {
 
     fn tick(&mut self, now: Now) {
         self.pipeline.close_silent_windows(self.broker.free_since(), now);
-        self.pipeline.look_for_retry();
+        if !self.is_on_hold {
+            self.pipeline.look_for_retry();
+        }
         for output in &mut self.pipeline.sinks.outputs {
             self.steady.needs_readings |= std::mem::take(&mut output.may_lack_values);
         }
@@ -139,11 +145,13 @@ impl Forwarder {
         let is_waiting =
             self.broker.has_declined() || self.broker.waits_from().is_some_and(|time| now.running >= time);
         let pressure = if is_waiting { Pressure::BrokerWaits } else { Pressure::None };
-        self.pipeline.advance_retry(now);
+        if !self.is_on_hold {
+            self.pipeline.advance_retry(now);
+        }
         self.pipeline.send(pressure, now.running);
         self.pipeline.secure(pressure, now.running);
         self.broker.acknowledge_before(self.pipeline.first_unsafe(), self.started.elapsed());
-        if self.broker.has_declined() && self.pipeline.sinks.first_unsafe().is_none() {
+        if self.broker.has_declined() && self.pipeline.sinks.first_unsafe().is_none() && !self.is_on_hold {
             self.broker.fetch_declined();
         }
         for exporter in &mut self.pipeline.sinks.exporters {
@@ -191,6 +199,14 @@ impl Forwarder {
             }
         };
         let is_held = message.qos != Qos::AtMostOnce;
+        if self.is_on_hold {
+            if is_held {
+                self.broker.decline();
+            } else if self.steady.readings_topic(&message.topic).is_none() {
+                self.pipeline.set_aside(&message, "a processor of the configuration cannot run", now);
+            }
+            return;
+        }
         // Responses have QoS 0. Another program's message in such a topic needs its acknowledgement.
         if !is_held && let Some(topic) = self.steady.readings_topic(&message.topic) {
             return self.pipeline.take_current(&Message { topic, ..message }, now);

@@ -98,7 +98,9 @@ fn read(document: &Document<'_>, mut context: Context<'_>) -> Result<Config> {
     }
     let (broker, inputs) = input::read_all(document, &mut context)?;
     let (processors, mistakes) = processor::read_all(document, &mut context);
-    let skipped = mistakes.first().cloned();
+    let consequence =
+        if processors.is_incomplete { "; readings wait until you mend or remove it" } else { "" };
+    let skipped = mistakes.first().map(|mistake| format!("{mistake}{consequence}"));
     let mut warnings = context.warnings;
     warnings.extend(mistakes);
     warnings.extend(document.ignored());

@@ -28,8 +28,8 @@ const TAG_TARGETS: &str = "measurement string integer unsigned boolean float tim
 const FIELD_TARGETS: &str =
     "measurement tag float integer unsigned boolean string timestamp base64_ieee_float32";
 
-/// The processors, and why any processor or aggregator is left out. Version 0.6 has run files with any such sections, so
-/// none is an error. The aggregators must have been read.
+/// The processors, and why any processor or aggregator is left out. None is an error, because the broker keeps readings only for a
+/// forwarder that has subscribed. The aggregators must have been read.
 pub(super) fn read_all(document: &Document<'_>, context: &mut Context<'_>) -> (Processors, Vec<String>) {
     let mut mistakes = Vec::new();
     let mut placed = Vec::new();
@@ -43,15 +43,19 @@ pub(super) fn read_all(document: &Document<'_>, context: &mut Context<'_>) -> (P
             }
         }
     }
+    let mut is_incomplete =
+        !mistakes.is_empty() || document.group("processors").any(|group| !group.unread().is_empty());
     for plugin in document.take_unread_processing() {
         mistakes.push(format!(
             "{plugin} is not supported: let a script do its work, as docs/scripts.md describes"
         ));
     }
+    let unsupported = mistakes.len();
     mistakes.extend(document.check_spelling("processors", "converter").err());
     let stages = stages(document).map_err(|error| mistakes.push(error)).unwrap_or_default();
+    is_incomplete |= mistakes.len() > unsupported;
     let list = BTreeMap::from_iter(placed).into_values().collect();
-    (Processors { list, stages }, mistakes)
+    (Processors { list, stages, is_incomplete }, mistakes)
 }
 
 fn stages(document: &Document<'_>) -> Result<Stages> {

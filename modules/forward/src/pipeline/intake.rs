@@ -105,16 +105,21 @@ impl Pipeline {
         }
         self.inputs = inputs;
         if !is_wanted {
-            let subject = Subject::Message(
-                message.topic.clone(),
-                message.payload.clone(),
-                Some(arrival_time(message, now)),
-            );
-            self.rejected.add(&subject, "its topic is no longer among the topics", now.running);
+            self.set_aside(message, "its topic is no longer among the topics", now);
         }
         for identity in [identities.timed, identities.untimed].iter().filter(|identity| identity.is_used) {
             self.windows.remember(identity.fingerprint, self.last_time, origin.unacknowledged);
         }
+    }
+
+    /// Sets a whole message aside.
+    pub fn set_aside(&mut self, message: &Message, reason: &str, now: Now) {
+        let subject = Subject::Message(
+            message.topic.clone(),
+            message.payload.clone(),
+            Some(arrival_time(message, now)),
+        );
+        self.rejected.add(&subject, reason, now.running);
     }
 
     /// Passes on the readings of a message. The error has the part of the payload that was not understood, and why.

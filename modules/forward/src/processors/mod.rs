@@ -19,6 +19,8 @@ pub struct Processors {
     /// In the order in which they run.
     pub list: Vec<Processor>,
     pub stages: Stages,
+    /// Whether one is left out, so that readings would have wrong values.
+    pub is_incomplete: bool,
 }
 
 /// When the processors run.

@@ -91,5 +91,6 @@ fn a_section_that_cannot_run_is_named_and_the_others_run() {
         let skipped = config.skipped.unwrap();
         assert!(skipped.starts_with(expected), "{skipped}");
         assert_eq!(config.processors.list.len(), 1);
+        assert_eq!(config.processors.is_incomplete, !section.contains("aggregators"), "{section}");
     }
 }
