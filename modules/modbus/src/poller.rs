@@ -57,7 +57,9 @@ struct Controller {
 pub fn run() -> Result<(), String> {
     let settings = Settings::from_environment(IMAGE, Duration::from_secs(1))?;
     let source = Source::from_environment(IMAGE, Some(&settings.data), map::parse)?;
-    let mut source = source.tolerating(|map| map.misspelling.clone().or_else(|| map.misplaced.clone()));
+    let mut source = source.tolerating(|map| {
+        [&map.ambiguity, &map.misspelling, &map.misplaced].into_iter().flatten().next().cloned()
+    });
     let mut poller = Poller {
         broker: Broker::open(&settings)?,
         timestamps: Timestamps::new(settings.timestamp_unit),

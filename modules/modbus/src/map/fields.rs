@@ -62,14 +62,6 @@ pub enum Entry {
     Omitted(Range<usize>),
 }
 
-/// What `FLOAT32` means in the register style.
-#[derive(Clone, Copy)]
-enum Float32 {
-    Ieee,
-    /// The same as `UFIXED`.
-    Fixed,
-}
-
 /// What a `request` or a `metric` sets for its fields.
 struct Parent<'a> {
     unit: u8,
@@ -99,7 +91,7 @@ pub fn read(input: &Section<'_>, location: Location, warnings: &mut Vec<String>)
 
 fn registers(input: &Section<'_>, location: Location, warnings: &mut Vec<String>) -> Result<Vec<Group>> {
     let unit = input.integer("slave_id", u8::MAX)?.unwrap_or(0);
-    let float32 = float32(input)?;
+    let has_ambiguous_floats = ambiguous_float(input)?.is_some();
     let mut groups = Vec::new();
     for (key, table) in LISTS {
         let mut entries = Vec::new();
@@ -118,7 +110,7 @@ fn registers(input: &Section<'_>, location: Location, warnings: &mut Vec<String>
             let codec = if table.has_bits() {
                 flag(section, "data_type")?
             } else {
-                register_codec(section, words, location, float32, warnings)?
+                register_codec(section, words, location, warnings)?
             };
             if codec.kind.length() != words {
                 return Err(section
@@ -126,6 +118,9 @@ fn registers(input: &Section<'_>, location: Location, warnings: &mut Vec<String>
             }
             let measurement = section.string("measurement")?.unwrap_or(MEASUREMENT).into();
             let field = field(section, (table, first), codec, &sections)?;
+            if has_ambiguous_floats && !table.has_bits() && float32_words(section)? == Some(2) {
+                continue;
+            }
             entries.push(Entry::Field(field, measurement, Rc::default()));
         }
         if !entries.is_empty() {
@@ -135,33 +130,44 @@ fn registers(input: &Section<'_>, location: Location, warnings: &mut Vec<String>
     Ok(groups)
 }
 
-/// `FLOAT32` on one or on four registers shows that an input was written for the older versions of Telegraf.
-fn float32(input: &Section<'_>) -> Result<Float32> {
+/// The number of a field's registers, if it has the type `FLOAT32`.
+fn float32_words(field: &Section<'_>) -> Result<Option<usize>> {
+    let words = field.addresses("address")?.map_or(0, |addresses| addresses.len());
+    Ok((field.string("data_type")? == Some("FLOAT32")).then_some(words))
+}
+
+/// Why an input's fields of `FLOAT32` on two registers are left out, if they are. On one or four registers, that type can only be what
+/// older versions of Telegraf meant by it. Then nothing tells what it means on two, and a guess would give wrong values.
+pub fn ambiguous_float(input: &Section<'_>) -> Result<Option<String>> {
+    let mut first = None;
+    let mut has_fixed = false;
     for key in ["holding_registers", "input_registers"] {
-        for section in input.sections(key)? {
-            let words = section.addresses("address")?.map_or(0, |addresses| addresses.len());
-            if section.string("data_type")? == Some("FLOAT32") && matches!(words, 1 | 4) {
-                return Ok(Float32::Fixed);
+        for field in input.sections(key)? {
+            match float32_words(&field)? {
+                Some(2) if first.is_none() => first = Some(field),
+                Some(1 | 4) => has_fixed = true,
+                _ => {}
             }
         }
     }
-    Ok(Float32::Ieee)
+    let why = "FLOAT32 on two registers is not read, because this input has it on another number too: write FLOAT32-IEEE, or \
+               UFIXED if the map is for Telegraf before October 2025";
+    Ok(if has_fixed { first.map(|field| field.about("data_type", why)) } else { None })
 }
 
 fn register_codec(
     section: &Section<'_>,
     words: u16,
     location: Location,
-    float32: Float32,
     warnings: &mut Vec<String>,
 ) -> Result<Codec> {
     let name = section.string("data_type")?.ok_or_else(|| section.missing("data_type"))?;
     let order =
         section.choice("byte_order", &REGISTER_ORDERS)?.ok_or_else(|| section.missing("byte_order"))?;
-    let name = match (name, float32) {
-        ("FLOAT32", Float32::Fixed) => {
-            let history = "FLOAT32 is read as UFIXED, as in older versions of Telegraf, because this input has one \
-                           that is not on two registers: write UFIXED or FLOAT32-IEEE";
+    let name = match (name, words) {
+        ("FLOAT32", 1 | 4) => {
+            let history = "FLOAT32 is read as UFIXED, as in older versions of Telegraf, because it is \
+                           not on two registers: write UFIXED";
             warnings.push(section.about("data_type", history));
             "UFIXED"
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sampan_telegraf::config::{self, Budget, Files, Ignored, Result, Variables};
 use sampan_telegraf::topic_level;
 
-use super::{Device, Map, input};
+use super::{Device, Map, fields, input};
 
 /// The map of these files, or its first error.
 pub fn parse(files: &Files, variables: Variables<'_>, budget: &Budget) -> Result<Map> {
@@ -15,9 +15,15 @@ pub fn parse(files: &Files, variables: Variables<'_>, budget: &Budget) -> Result
         let inputs = document.exact_plugins("inputs", "modbus")?;
         let misspelling = document.check_spelling("inputs", "modbus").err();
         let Ignored { warnings, misplaced } = document.ignored_by_poller();
-        let mut map = Map { devices: Vec::new(), warnings, misspelling, misplaced };
+        let mut map = Map { devices: Vec::new(), warnings, misspelling, misplaced, ambiguity: None };
         for section in &inputs {
             map.devices.extend(input::read(section, &defaults, budget, &mut map.warnings)?);
+            if section.string("configuration_type")?.is_none_or(|style| style == "register")
+                && let Some(ambiguity) = fields::ambiguous_float(section)?
+            {
+                map.warnings.push(ambiguity.clone());
+                map.ambiguity.get_or_insert(ambiguity);
+            }
         }
         Ok(map)
     })?;

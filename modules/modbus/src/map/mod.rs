@@ -28,6 +28,8 @@ pub struct Map {
     pub misspelling: Option<String>,
     /// The first processor or aggregator that belongs in the forwarder's configuration, with its line.
     pub misplaced: Option<String>,
+    /// The first field that is left out because its type has two meanings, with its line.
+    pub ambiguity: Option<String>,
 }
 
 /// What one input reads from one slave.

@@ -119,10 +119,14 @@ fn decoded(device: &Device, words: &[u16]) -> Vec<Result<String, String>> {
 }
 
 #[test]
-fn float32_is_a_fixed_point_number_throughout_an_input_that_has_it_on_one_register() {
+fn float32_on_one_register_gives_its_neighbours_no_other_type() {
     let energy = "{name='energy', byte_order='ABCD', data_type='FLOAT32', scale=0.001, address=[0,1]}";
     let voltage = "{name='voltage', byte_order='AB', data_type='FLOAT32', scale=0.1, address=[2]}";
-    let old = devices(&format!("holding_registers = [{energy}, {voltage}]")).remove(0);
+    let mixed = load(&format!("{HEAD}holding_registers = [{energy}, {voltage}]")).unwrap();
+    assert!(mixed.ambiguity.unwrap().contains("write FLOAT32-IEEE"));
+    assert_eq!(Vec::from_iter(mixed.devices[0].fields.iter().map(|field| &field.name)), ["voltage"]);
+    let named = energy.replace("FLOAT32", "UFIXED");
+    let old = devices(&format!("holding_registers = [{named}, {voltage}]")).remove(0);
     assert_eq!(decoded(&old, &[1, 0, 40_000]), [Ok("65.536".into()), Ok("4000.0".into())]);
     let new = devices(&format!("holding_registers = [{energy}]")).remove(0);
     assert_eq!(decoded(&new, &[0x447a, 0]), [Ok("1.0".into())]);
