@@ -1,7 +1,7 @@
 //! Reads the files of the settings, from the disk or from the copy of their last valid version, and notices when they
 //! change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -11,7 +11,11 @@ use sampan_files::Stamp;
 /// The contents of files, by the part of the settings that has read them and by their paths. Two parts may have different
 /// versions of one file, if the newer one is valid for only one of them.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Contents(BTreeMap<String, Rc<[u8]>>);
+pub struct Contents {
+    files: BTreeMap<String, Rc<[u8]>>,
+    /// Those that are private keys, which stay in memory: they come from Secrets, and a claim is not encrypted.
+    private: BTreeSet<String>,
+}
 
 /// Files, with their stamps from just before they were read.
 #[derive(Default)]
@@ -69,6 +73,11 @@ impl Files {
         Ok(file)
     }
 
+    /// Records that a file has a private key.
+    pub fn mark_private(&mut self, path: &Path) {
+        self.seen.private.insert(self.key(path));
+    }
+
     fn key(&self, path: &Path) -> String {
         format!("{}\n{}", self.part, path.display())
     }
@@ -80,36 +89,38 @@ impl Files {
     ) -> Result<Rc<[u8]>, String> {
         let key = self.key(path);
         let found = match &self.copy {
-            Some(copy) => copy.0.get(&key).cloned().ok_or_else(|| io::ErrorKind::NotFound.into()),
+            Some(copy) => copy.files.get(&key).cloned().ok_or_else(|| io::ErrorKind::NotFound.into()),
             None => {
                 self.watch.0.entry(path.to_owned()).or_insert_with(|| stamp(path).ok());
                 from_disk().map(Rc::from)
             }
         };
         let bytes = found.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
-        self.seen.0.insert(key, bytes.clone());
+        self.seen.files.insert(key, bytes.clone());
         Ok(bytes)
     }
 }
 
 impl Contents {
     pub fn extend(&mut self, other: Self) {
-        self.0.extend(other.0);
+        self.files.extend(other.files);
+        self.private.extend(other.private);
     }
 
     /// Records that the settings do without a part. Its key has no path.
     pub fn note_lacking(&mut self, part: &str) {
-        self.0.insert(part.to_owned(), Rc::default());
+        self.files.insert(part.to_owned(), Rc::default());
     }
 
     pub fn lacks(&self, part: &str) -> bool {
-        self.0.contains_key(part)
+        self.files.contains_key(part)
     }
 
-    /// Each key and each content follows its length.
+    /// Each key and each content follows its length. Private keys are left out.
     pub fn encode(&self) -> Vec<u8> {
         let mut output = Vec::new();
-        for field in self.0.iter().flat_map(|(key, bytes)| [key.as_bytes(), bytes]) {
+        let public = self.files.iter().filter(|(key, _)| !self.private.contains(*key));
+        for field in public.flat_map(|(key, bytes)| [key.as_bytes(), bytes]) {
             output.extend((field.len() as u32).to_le_bytes());
             output.extend(field);
         }
@@ -126,7 +137,7 @@ impl Contents {
             let key = str::from_utf8(field(&mut bytes)?).ok()?;
             all.insert(key.to_owned(), field(&mut bytes)?.into());
         }
-        Some(Self(all))
+        Some(Self { files: all, private: BTreeSet::new() })
     }
 }
 

@@ -44,6 +44,7 @@ impl ListenerTls {
         else {
             return Ok(None);
         };
+        files.mark_private(key);
         let mut tls = ServerTls::new(files.locate(certificate, scratch)?, files.locate(key, scratch)?);
         tls.tls13_only = listener.tls.tls13_only;
         let mut named = format!("certfile {}, keyfile {}", certificate.display(), key.display());
@@ -72,6 +73,9 @@ impl BridgeTls {
     pub(super) fn load(bridge: &Bridge, files: &mut Files, scratch: &Path) -> Result<Option<Self>, String> {
         if !bridge.tls.is_on() {
             return Ok(None);
+        }
+        if let Some(key) = &bridge.tls.key {
+            files.mark_private(key);
         }
         let mut loaded = Self::unchecked(bridge);
         let identity = loaded.tls.identity.iter_mut().flat_map(|(certificate, key)| [certificate, key]);
