@@ -72,7 +72,7 @@ def main() -> None:
         passphrase = lab.work / "passphrase"
         passphrase.write_text("a long passphrase")
         common: list[Word] = [archive, "--passphrase-file", passphrase, "--data-dir", server.data]
-        print(timed(server, "snapshot save", server.binary, "snapshot", "save", "--with-data", *common))
+        print(timed(server, "snapshot save", server.binary, "snapshot", "save", *common))
         print(server.describe())
         server.kill()
         server.data.rename(server.disk / "dead")

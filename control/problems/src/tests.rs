@@ -224,6 +224,18 @@ fn a_backup_is_late_an_hour_after_its_time() {
 }
 
 #[test]
+fn the_owner_is_asked_for_the_passphrase_of_backups_until_this_one_was_fetched() {
+    let mut schedule = object("SnapshotSchedule", "directory", json!({}), json!({"passphraseId": "new"}));
+    for (fetched, count) in [("old", 1), ("new", 0)] {
+        schedule["metadata"]["annotations"] = json!({crate::PASSPHRASE_FETCHED: fetched});
+        assert_eq!(
+            listed(std::slice::from_ref(&schedule)),
+            vec!["Warning BackupPassphraseNotFetched directory"; count]
+        );
+    }
+}
+
+#[test]
 fn a_flood_of_problems_is_cut_and_says_so() {
     let pods: Vec<_> = (0..1500).map(|number| pod(&number.to_string(), "Pending", &[])).collect();
     let found = problems(&pods, now());

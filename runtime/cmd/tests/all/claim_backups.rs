@@ -51,7 +51,8 @@ fn assert_says((code, text): (i32, String), expected: i32, part: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn one_file_brings_a_dead_device_back_under_another_name_with_its_data_and_its_release() {
+async fn a_schedule_and_a_destination_bring_a_dead_device_back_under_another_name_with_its_data_and_its_release()
+ {
     let pods = range();
     let device = |name: &str| {
         let mut machine = Machine::server(name, &[]);
@@ -60,6 +61,7 @@ async fn one_file_brings_a_dead_device_back_under_another_name_with_its_data_and
         machine
     };
     let vendor = Vendor::new();
+    let stick = vendor.path("stick");
     let mut dead = device("dead");
     dead.start().await;
     let site = Site(dead.client().await);
@@ -71,18 +73,35 @@ async fn one_file_brings_a_dead_device_back_under_another_name_with_its_data_and
     let patch = json!({"metadata": {"labels": {"backup": "no"}}});
     site.send("PATCH", &format!("{CORE}/persistentvolumeclaims/cache"), &patch).await.unwrap();
 
-    let [file, passphrase] = ["backup", "passphrase"].map(|name| path(&vendor.path(""), name));
-    std::fs::write(&passphrase, "a long passphrase").unwrap();
+    let passphrase = path(&vendor.path(""), "passphrase");
     let save = |flags: &[&str]| {
-        run(
-            &dead,
-            &[&["snapshot", "save", &file, "--force", "--passphrase-file", &passphrase], flags].concat(),
-        )
+        run(&dead, &[&["snapshot", "save", &path(&vendor.path(""), "by-hand"), "--force"], flags].concat())
     };
-    assert_says(save(&[]), 0, "lacks the data of these claims: shop/cache, shop/orders; --with-data");
-    assert_says(save(&["--with-data", "--claim-namespace=shpo"]), 1, "the namespace shpo has no claim");
-    assert_says(save(&["--with-data", "--claim-selector=backup!=no"]), 0, "claim shop/orders: 1 file,");
+    assert_says(save(&["--claim-namespace=shpo"]), 1, "the namespace shpo has no claim");
+    assert_says(save(&["--claim-selector=backup!=no"]), 0, "lacks the data of these claims: shop/cache");
+
     dead.stop();
+    dead.add_arguments(&[
+        "--snapshot-schedule=* * * * *",
+        "--snapshot-claim-selector=backup!=no",
+        "--snapshot-dir",
+        stick.to_str().unwrap(),
+    ]);
+    dead.start().await;
+    let site = Site(dead.client().await);
+    let is_saved = |schedule: &Value| schedule["status"]["lastSound"].is_object();
+    let schedule = site.until("/apis/sampan.dev/v1/snapshotschedules/directory", &is_saved).await;
+    let file = path(&stick, schedule["status"]["lastSound"]["name"].as_str().unwrap());
+    assert_says(run(&dead, &["health", "--strict"]), 5, "sampan snapshot passphrase");
+    std::fs::write(&passphrase, dead.ok(&["snapshot", "passphrase"])).unwrap();
+    site.until("/sampan/v1/problems", &|problems| !problems.to_string().contains("Backup")).await;
+    dead.stop();
+
+    // The bundle and the images are beside the snapshot, and it is not sound without them.
+    assert_says(run(&dead, &["snapshot", "status", &file]), 0, "of release shop");
+    let alone = path(&vendor.path(""), "alone");
+    std::fs::copy(&file, &alone).unwrap();
+    assert_says(run(&dead, &["snapshot", "status", &alone]), 3, ".shared beside the snapshot");
     let restore = |machine: &Machine, file: &str| {
         run(machine, &["snapshot", "restore", file, "--passphrase-file", &passphrase])
     };
@@ -95,7 +114,14 @@ async fn one_file_brings_a_dead_device_back_under_another_name_with_its_data_and
     std::fs::write(vendor.path("damaged"), damaged).unwrap();
     assert_says(restore(&new, &path(&vendor.path(""), "damaged")), 1, "it is damaged");
     assert!(!new.data_dir().join("tls").exists() && !new.data_dir().join("storage").exists());
+    assert_says(run(&new, &["snapshot", "restore", &file]), 1, "sampan snapshot passphrase");
     assert_says(restore(&new, &file), 0, "WARNING: these claims have no data");
+    // A small machine could not compile this again.
+    let code = |machine: &Machine| {
+        sampan_archive::fingerprint(&machine.data_dir().join("images"), &["compiled/key", "compiled/code"])
+            .unwrap()
+    };
+    assert_eq!(code(&new), code(&dead));
     new.start().await;
 
     let site = Site(new.client().await);
@@ -137,7 +163,7 @@ async fn the_claim_of_an_agent_is_saved_at_one_moment_and_restored_alone() {
 
     let files = tempfile::tempdir().unwrap();
     let [file, output] = ["backup", "output"].map(|name| path(files.path(), name));
-    let saved = run(&server, &["snapshot", "save", &file, "--with-data"]);
+    let saved = run(&server, &["snapshot", "save", &file]);
     assert!(saved.0 == 0 && !saved.1.contains("WARNING"), "{}", saved.1);
     let restore =
         |flags: &[&str]| run(&server, &[&["snapshot", "restore", &file, "--claim"], flags].concat());
@@ -169,8 +195,9 @@ async fn the_claim_of_an_agent_is_saved_at_one_moment_and_restored_alone() {
 
     let capped = json!({"metadata": {"annotations": {"sampan.dev/data-cap": "1MB"}}});
     site.send("PATCH", "/api/v1/nodes/gateway", &capped).await.unwrap();
-    let save = || run(&server, &["snapshot", "save", &file, "--with-data", "--force"]);
+    let save = || run(&server, &["snapshot", "save", &file, "--force"]);
     site.until(CORE, &|_| save().1.contains("would exceed the node's data cap")).await;
     agent.stop();
     assert_says(save(), 3, "claim shop/orders: NOT SAVED: node gateway");
+    assert_says(run(&server, &["snapshot", "status", &file]), 3, "would lack claim shop/");
 }

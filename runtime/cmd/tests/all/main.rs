@@ -77,6 +77,7 @@ mod restores;
 mod revocation;
 mod scaling;
 mod sdk;
+mod secrets_at_rest;
 mod self_upgrade;
 mod servers;
 mod shared_code;

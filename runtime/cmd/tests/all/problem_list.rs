@@ -333,6 +333,7 @@ impl Stage {
             machines.push(server);
         }
         wait_for_voters(&machines[0], 3).await;
+        machines[1].ok(&["snapshot", "passphrase"]);
         machines[0].ok(&["image", "import", "test/guest:1", GUEST]);
         let api = Site(machines[0].client().await);
         let label = json!({"sampan.dev/site": "graz"});

@@ -242,7 +242,7 @@ async fn neither_a_rollback_nor_a_restore_repeats_a_run_and_a_failed_one_leaves_
     assert!(described.contains("the table is locked"), "{described}");
 
     let snapshot = vendor.path("old.snap").to_str().unwrap().to_owned();
-    server.ok(&["snapshot", "save", &snapshot]);
+    server.ok(&["snapshot", "save", &snapshot, "--without-data"]);
     let third = chart("3", "echo job-3 >>/data/log");
     assert!(vendor.wait(&third, &data).0);
     server.stop();
@@ -274,11 +274,11 @@ async fn a_backup_from_the_middle_of_a_migration_gets_its_outcome_unless_the_dat
     .await;
     let [plain, whole] =
         ["plain.snap", "whole.snap"].map(|name| vendor.path(name).to_str().unwrap().to_owned());
-    server.ok(&["snapshot", "save", &plain]);
+    server.ok(&["snapshot", "save", &plain, "--without-data"]);
     // A backup with data waits for an update, but not for a first version that has missed its time limit.
     site.send("PATCH", RELEASE, &json!({"spec": {"readyTimeout": "1s"}})).await.unwrap();
     site.reaches("Failed", "not ready within").await;
-    server.ok(&["snapshot", "save", &whole, "--with-data"]);
+    server.ok(&["snapshot", "save", &whole]);
     std::fs::write(claim.join("go"), "").unwrap();
     site.reaches("Ready", "version 1").await;
     site.until(&format!("{CORE}/pods"), &|pods| pods["items"] == json!([])).await;

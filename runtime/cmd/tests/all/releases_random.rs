@@ -115,21 +115,13 @@ impl Game {
                 let [file, passphrase] =
                     ["with-data", "passphrase"].map(|name| self.vendor.path(name).display().to_string());
                 std::fs::write(&passphrase, "a long passphrase").unwrap();
-                self.server.ok(&[
-                    "snapshot",
-                    "save",
-                    "--force",
-                    "--with-data",
-                    &file,
-                    "--passphrase-file",
-                    &passphrase,
-                ]);
+                self.server.ok(&["snapshot", "save", "--force", &file, "--passphrase-file", &passphrase]);
                 self.server.kill();
                 std::fs::remove_dir_all(self.server.data_dir()).unwrap();
                 self.server.ok(&["snapshot", "restore", &file, "--passphrase-file", &passphrase]);
                 self.start().await;
                 // An earlier snapshot would name a bundle that has died with the machine, and data that no claim had is gone too.
-                self.server.ok(&["snapshot", "save", "--force", &snapshot]);
+                self.server.ok(&["snapshot", "save", "--force", "--without-data", &snapshot]);
                 let claims = self.site.get(&format!("{CORE}/persistentvolumeclaims")).await;
                 self.written.retain(|name, _| {
                     claims["items"].as_array().unwrap().iter().any(|claim| claim["metadata"]["name"] == *name)
@@ -139,7 +131,7 @@ impl Game {
                 self.site
                     .configure(json!({"minReady": "0s", "readyTimeout": "5m", "copyClaims": true}))
                     .await;
-                self.server.ok(&["snapshot", "save", "--force", &snapshot]);
+                self.server.ok(&["snapshot", "save", "--force", "--without-data", &snapshot]);
                 self.release(step).await;
             }
         }

@@ -115,7 +115,7 @@ async fn a_site_outlives_a_restore_and_stays_as_it_is_until_its_version_is_appli
     assert_eq!(vendor.apply(&vendor.make("1", App::Works), &data, &[]), None);
     api.reaches("RollingOut", "version 1").await;
     let snapshot = vendor.path("old.snap").to_str().unwrap().to_owned();
-    server.ok(&["snapshot", "save", &snapshot]);
+    server.ok(&["snapshot", "save", &snapshot, "--without-data"]);
     let token = server.ok(&["token", "create", "--site", "a"]);
     let mut agent = Machine::agent("a", &["--server", &server.url(), "--token", token.trim()]);
     agent.spawn();

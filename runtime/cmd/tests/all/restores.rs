@@ -52,7 +52,7 @@ fn save(server: &Machine) -> String {
     let directory = server.data_dir().join("snapshots");
     std::fs::create_dir_all(&directory).unwrap();
     let file = directory.join("by-hand").display().to_string();
-    server.ok(&["snapshot", "save", &file]);
+    server.ok(&["snapshot", "save", &file, "--without-data"]);
     file
 }
 
@@ -101,6 +101,31 @@ async fn data_that_a_restore_has_left_without_a_claim_is_listed_and_found_again_
     site.until(&format!("{CLAIMS}/data"), &Value::is_null).await;
     assert_eq!(run_with_claims(&server, "anew", &["data"], "a1", "test ! -e /mnt/data/file").await, "a1");
     lists(&["a1 default/data Bound", "a2 default/new Bound"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_is_cut_off_between_two_claims_is_finished_by_the_next_start() {
+    let mut server = crate::unattended::gateway(&[]);
+    server.start().await;
+    let write = |day: &str| format!("echo {day} >/mnt/orders/day; echo {day} >/mnt/stock/day");
+    run_with_claims(&server, "monday", &["orders", "stock"], "s1", &write("monday")).await;
+    let files = tempfile::tempdir().unwrap();
+    let snapshot = crate::machine::path(files.path(), "snapshot");
+    server.ok(&["snapshot", "save", &snapshot]);
+    run_with_claims(&server, "friday", &["orders", "stock"], "s1", &write("friday")).await;
+    server.stop();
+
+    let mut restore = crate::cluster::sampan();
+    restore.env("LD_PRELOAD", crate::preload::library(files.path(), "cut_off")).env("CUT_OFF_AT", "_stock");
+    restore
+        .args(["snapshot", "restore", &snapshot, "--on-existing-data=replace", "--data-dir"])
+        .arg(server.data_dir());
+    assert_eq!(restore.output().unwrap().status.code(), None, "it is killed");
+    server.start().await;
+    assert!(server.errors().contains("finished a restore"), "{}", server.errors());
+    let is_monday = "grep monday /mnt/orders/day && grep monday /mnt/stock/day";
+    // The restored database has no pod of this name.
+    run_with_claims(&server, "friday", &["orders", "stock"], "s1", is_monday).await;
 }
 
 /// The directories of the bundles in a server's store.

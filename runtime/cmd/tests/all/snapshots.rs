@@ -86,11 +86,7 @@ async fn a_damaged_snapshot_is_refused_with_the_reason_and_changes_nothing() {
         std::fs::write(&file, content).unwrap();
         for command in ["status", "restore"] {
             let arguments: Vec<&str> = vec!["snapshot", command, &file];
-            let output = if command == "status" {
-                crate::cluster::sampan().args(&arguments).output().unwrap()
-            } else {
-                server.run(&arguments)
-            };
+            let output = server.run(&arguments);
             let text = String::from_utf8_lossy(&output.stderr);
             assert!(!output.status.success() && text.contains(part), "{text}");
             assert_eq!(text.trim_end().lines().count(), 1, "{text}");
@@ -98,28 +94,6 @@ async fn a_damaged_snapshot_is_refused_with_the_reason_and_changes_nothing() {
     }
     server.start().await;
     assert!(reads(&server, "kept").await);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn snapshots_are_made_by_schedule() {
-    // Every minute is the shortest schedule of cron. The retention is tested in the crate that implements it.
-    let server = first(&["--snapshot-schedule", "* * * * *", "--snapshot-retention", "1"]).await;
-    write(&server, "one").await;
-    let directory = server.data_dir().join("snapshots");
-    let deadline = std::time::Instant::now() + crate::cluster::TEST_TIMEOUT;
-    let made = loop {
-        let entries = std::fs::read_dir(&directory).into_iter().flatten().flatten();
-        let found =
-            entries.map(|entry| entry.path()).find(|path| path.extension().is_some_and(|e| e == "snapshot"));
-        if let Some(found) = found {
-            break found;
-        }
-        assert!(std::time::Instant::now() < deadline, "{}", server.errors());
-        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-    };
-    let status = crate::cluster::sampan().args(["snapshot", "status"]).arg(&made).output().unwrap();
-    assert!(status.status.success() && String::from_utf8_lossy(&status.stdout).contains("s1"), "{status:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,8 +115,7 @@ async fn a_sealed_snapshot_alone_restores_a_lost_machine_with_its_nodes() {
     assert!(said.contains("identity  not inside"), "{said}");
     let said = crate::cluster::sampan().args(["snapshot", "status", &sealed]).output().unwrap();
     assert!(String::from_utf8_lossy(&said.stdout).contains("identity  inside"), "{said:?}");
-    let open = server.run(&["snapshot", "save", &path(directory.path(), "open"), "--without-keys"]);
-    assert!(!open.status.success(), "an unencrypted snapshot never contains them: {open:?}");
+    assert_eq!(server.run(&["snapshot", "status", &keyless]).status.code(), Some(3), "it is not sound");
     server.kill();
 
     // A new machine that has only the file; it has the same name and another key.
@@ -168,7 +141,7 @@ async fn a_sealed_snapshot_alone_restores_a_lost_machine_with_its_nodes() {
 
     // A snapshot that is not encrypted can only be restored where the cluster's keys are.
     let bare = path(directory.path(), "bare");
-    new.ok(&["snapshot", "save", &bare]);
+    new.ok(&["snapshot", "save", &bare, "--without-keys", "--without-data"]);
     // Only now: without it there is no quorum.
     drop(other);
     let refused = Machine::server("s4", &[]).run(&["snapshot", "restore", &bare]);
