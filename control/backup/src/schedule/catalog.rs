@@ -141,9 +141,14 @@ impl Catalog {
                 Ok(header) => {
                     unused.retain(|id| header.iter().flat_map(|header| &header.shared).all(|used| used != id))
                 }
-                // It may need any of them.
-                Err(_) if BackupName::parse(&entry.name).is_some() => return Ok(()),
-                Err(_) => {}
+                Err(error) => {
+                    tracing::warn!(
+                        name = entry.name,
+                        error = chain(&error),
+                        "failed to read a file that may be a backup, so no shared file is deleted"
+                    );
+                    return Ok(());
+                }
             }
         }
         for id in unused {

@@ -56,7 +56,9 @@ pub(super) fn surplus<'a>(
     for backup in own {
         let has_all = |newer: &&&Stored| !backup.has_parts || newer.lacks.is_subset(&backup.lacks);
         let is_repetition = |newer: &&&Stored| {
-            !backup.is_sound() && schedule.next(newer.listed.time) == schedule.next(backup.listed.time)
+            let has_same_time = schedule.next(newer.listed.time) == schedule.next(backup.listed.time);
+            // A clock that is not set shows the same times after each boot.
+            !backup.is_sound() && has_same_time && sampan_clock::is_set(backup.listed.time)
         };
         let is_too_old = kept.len() >= count.get();
         match kept.iter().filter(has_all).find(|newer| is_too_old || is_repetition(newer)) {
@@ -122,6 +124,14 @@ mod tests {
         let all = [wrong.clone(), before.clone(), same];
         assert_eq!(deleted(&all, 1), [wrong.clone(), before]);
         assert_eq!(deleted(&all, 2), [wrong]);
+    }
+
+    #[test]
+    fn a_repetition_replaces_an_incomplete_backup_unless_the_clock_is_not_set() {
+        for (year, expected) in [(2099, 1), (1970, 0)] {
+            let all = [1, 2].map(|hour| stored(&format!("{year}-01-01T0{hour}:00:00Z"), hour, "a"));
+            assert_eq!(deleted(&all, 5), all[..expected], "{year}");
+        }
     }
 
     #[test]
