@@ -30,7 +30,7 @@ pub use open::{Contents, Listed, PartsReader, list, open, open_stream, status, s
 pub use save::{Attempt, Origin, Parts, SaveOptions, Seal, save, save_stream, save_with_parts};
 pub use schedule::{
     Catalog, Clock, KeySource, Observer, Outcome, PartsSource, Prepared, Required, Retention, Runner,
-    Schedule, Stored, is_marked,
+    Schedule, Stored, is_incomplete,
 };
 pub use secret::{Cost, Passphrase, Secret};
 pub use settings::{Environment, S3Text, Settings, SettingsText};

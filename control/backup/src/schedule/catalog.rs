@@ -187,8 +187,14 @@ impl Catalog {
     }
 }
 
-/// Whether the schedule has marked a backup as not sound. That takes no passphrase to tell.
-pub async fn is_marked(backup: &Location) -> bool {
+/// Whether a backup has a mark, or lacks one of its shared files. That takes no passphrase to tell.
+pub async fn is_incomplete(backup: &Location) -> bool {
+    let header = header_of(backup).await.ok().flatten();
+    for id in header.iter().flat_map(|header| &header.shared) {
+        if !backup.destination.at(shared_file::name(id)).exists().await {
+            return true;
+        }
+    }
     mark_of(backup).exists().await
 }
 

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use sampan_api::cron;
 
-pub use catalog::{Catalog, Required, Stored, is_marked};
+pub use catalog::{Catalog, Required, Stored, is_incomplete};
 pub use retain::Retention;
 pub use runner::{Clock, KeySource, Observer, Outcome, PartsSource, Prepared, Runner};
 

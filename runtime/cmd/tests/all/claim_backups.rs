@@ -102,6 +102,7 @@ async fn a_schedule_and_a_destination_bring_a_dead_device_back_under_another_nam
     let alone = path(&vendor.path(""), "alone");
     std::fs::copy(&file, &alone).unwrap();
     assert_says(run(&dead, &["snapshot", "status", &alone]), 3, ".shared beside the snapshot");
+    assert_says(run(&device("other"), &["snapshot", "status", &alone]), 3, "would lack some of its data");
     let restore = |machine: &Machine, file: &str| {
         run(machine, &["snapshot", "restore", file, "--passphrase-file", &passphrase])
     };

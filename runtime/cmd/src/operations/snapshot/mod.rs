@@ -308,7 +308,7 @@ pub(crate) async fn status(one: &SnapshotRef) -> Result<Outcome, CommandError> {
     if summary.shape != Shape::Bare && !summary.has_parts() {
         lacks.push("the data of claims".to_owned());
     }
-    if !summary.opened && sampan_backup::is_marked(&one.location).await {
+    if !summary.opened && sampan_backup::is_incomplete(&one.location).await {
         lacks.push("some of its data".to_owned());
     }
     let shortfall = (!lacks.is_empty())
