@@ -87,6 +87,8 @@ pub struct Plan<'a> {
     steps: Vec<(&'a Saved, Option<PathBuf>)>,
     /// Sentences about what is not restored.
     notes: Vec<String>,
+    /// The directories that have files in the backup, and cannot be restored.
+    blocked: Vec<String>,
 }
 
 /// The directories that wait for their places.
@@ -94,6 +96,8 @@ pub struct Plan<'a> {
 pub struct Staged {
     moves: Vec<Move>,
     notes: Vec<String>,
+    /// The directories that have files in the backup, and cannot be restored.
+    pub blocked: Vec<String>,
 }
 
 /// A directory that waits for its place.
@@ -118,7 +122,7 @@ impl<'a> Plan<'a> {
         on_existing: OnExisting,
         on_existing_directory: OnExisting,
     ) -> Result<Self, RecoveryError> {
-        let mut plan = Self { survey, machine, steps: Vec::new(), notes: Vec::new() };
+        let mut plan = Self { survey, machine, steps: Vec::new(), notes: Vec::new(), blocked: Vec::new() };
         let mut occupied = Vec::new();
         for saved in &survey.parts {
             if saved.failure.is_some() {
@@ -140,27 +144,7 @@ impl<'a> Plan<'a> {
                     }
                 }
                 Part::Bundle { .. } => plan.steps.push((saved, None)),
-                Part::Directory(name) => {
-                    let is_known = DIRECTORIES.iter().any(|(known, _)| known == name);
-                    let place = machine.data_dir.join(name);
-                    if !is_known || saved.report.is_none() {
-                        continue;
-                    }
-                    if place.is_symlink() || device_of(&place) != device_of(&machine.data_dir) {
-                        let place = place.display();
-                        plan.notes.push(format!(
-                            "WARNING: {} is not restored, because {place} is a link or a mount",
-                            saved.part
-                        ));
-                    } else if on_existing_directory == OnExisting::Replace || is_unused(&place)? {
-                        plan.steps.push((saved, Some(place)));
-                    } else {
-                        plan.notes.push(format!(
-                            "{} keeps the files that it has here; --on-existing-data replace restores it",
-                            saved.part
-                        ));
-                    }
-                }
+                Part::Directory(name) => plan.add_directory(saved, name, on_existing_directory)?,
                 Part::Listing => {}
             }
         }
@@ -169,6 +153,25 @@ impl<'a> Plan<'a> {
         }
         plan.check_room()?;
         Ok(plan)
+    }
+
+    /// Decides about one of the server's own directories.
+    fn add_directory(&mut self, saved: &'a Saved, name: &str, on_existing: OnExisting) -> io::Result<()> {
+        let is_known = DIRECTORIES.iter().any(|(known, _)| *known == name);
+        let (true, Some(report)) = (is_known, saved.report) else { return Ok(()) };
+        let place = self.machine.data_dir.join(name);
+        let is_elsewhere = place.is_symlink() || device_of(&place) != device_of(&self.machine.data_dir);
+        if !is_elsewhere && (on_existing == OnExisting::Replace || is_unused(&place)?) {
+            self.steps.push((saved, Some(place)));
+        } else if report.files > 0 && is_elsewhere {
+            self.blocked.push(format!("{}, because {} is a link or a mount", saved.part, place.display()));
+        } else if report.files > 0 {
+            let part = &saved.part;
+            self.notes.push(format!(
+                "{part} keeps the files that it has here; --on-existing-data replace restores it"
+            ));
+        }
+        Ok(())
     }
 
     /// The place of a claim's directory; `None` if it does not belong on this machine.
@@ -279,7 +282,7 @@ impl<'a> Plan<'a> {
         for (part, staging, place, aside) in stagings {
             moves.push(Move { part, staged: staging.keep()?, place, aside });
         }
-        Ok(Staged { moves, notes: self.notes })
+        Ok(Staged { moves, notes: self.notes, blocked: self.blocked })
     }
 }
 

@@ -81,6 +81,7 @@ async fn a_schedule_and_a_destination_bring_a_dead_device_back_under_another_nam
     assert_says(save(&["--claim-selector=backup!=no"]), 0, "lacks the data of these claims: shop/cache");
 
     dead.stop();
+    std::fs::create_dir_all(dead.data_dir().join("manifests")).unwrap();
     dead.add_arguments(&[
         "--snapshot-schedule=* * * * *",
         "--snapshot-claim-selector=backup!=no",
@@ -116,7 +117,12 @@ async fn a_schedule_and_a_destination_bring_a_dead_device_back_under_another_nam
     assert_says(restore(&new, &path(&vendor.path(""), "damaged")), 1, "it is damaged");
     assert!(!new.data_dir().join("tls").exists() && !new.data_dir().join("storage").exists());
     assert_says(run(&new, &["snapshot", "restore", &file]), 1, "sampan snapshot passphrase");
+    // Its disk image has an older manifest.
+    let outdated = new.data_dir().join("manifests/outdated.yaml");
+    std::fs::create_dir_all(outdated.parent().unwrap()).unwrap();
+    std::fs::write(&outdated, "").unwrap();
     assert_says(restore(&new, &file), 0, "WARNING: these claims have no data");
+    assert!(!outdated.exists());
     // A small machine could not compile this again.
     let code = |machine: &Machine| {
         sampan_archive::fingerprint(&machine.data_dir().join("images"), &["compiled/key", "compiled/code"])

@@ -348,14 +348,15 @@ pub(crate) async fn restore(
         data_dir::prepare(&data_dir)?;
     }
     announce(&data_dir);
-    let lock = Lock::acquire(&data_dir).await?;
     check_stopped(&data_dir)?;
+    let lock = Lock::acquire(&data_dir).await?;
     let summary = survey.as_ref().map(|survey| &survey.summary);
     // If an interrupted restore cannot be finished, this one takes its place.
-    if let Ok(Some(finished)) = staged_restore::finish(&lock, &data_dir).await
+    let interrupted = staged_restore::finish(&lock, &data_dir).await;
+    if let Ok(Some(finished)) = &interrupted
         && summary.is_some_and(|summary| finished.sha256.as_ref() == Some(&summary.sha256))
     {
-        return Ok(restored(&data_dir, &finished, survey.as_ref()));
+        return Ok(restored(&data_dir, finished, survey.as_ref()));
     }
 
     let node = summary.and_then(|summary| summary.node.as_ref());
@@ -379,8 +380,11 @@ pub(crate) async fn restore(
         Some(survey) => Some((survey, one.parts().await?)),
         None => None,
     };
-    let finished = Box::pin(restore.run(&lock, &mut snapshot, backup)).await?;
-    Ok(restored(&data_dir, &finished, survey.as_ref()))
+    match (Box::pin(restore.run(&lock, &mut snapshot, backup)).await, interrupted) {
+        (Ok(finished), _) => Ok(restored(&data_dir, &finished, survey.as_ref())),
+        (Err(error), Ok(_)) => Err(error),
+        (Err(error), Err(earlier)) => Err(CommandError::caused(sampan_util::error::chain(&error), earlier)),
+    }
 }
 
 /// The message for a snapshot without keys, which can only be restored with the keys of the cluster from which it was
@@ -393,7 +397,7 @@ fn without_keys(text: &str) -> String {
 }
 
 fn restored(data_dir: &Path, finished: &Finished, survey: Option<&Survey>) -> Outcome {
-    let Finished { source, revision, of_keys, of_data, .. } = finished;
+    let Finished { source, revision, of_keys, of_data, blocked, .. } = finished;
     let of_data: String = of_data.iter().flat_map(|line| [line, "\n"]).collect();
     let description = format!(
         "{of_keys}{} now holds the state of {source} (revision {revision}), as a new cluster of this server alone; any earlier database was moved to a directory damaged-* within it\n{}{of_data}",
@@ -401,8 +405,10 @@ fn restored(data_dir: &Path, finished: &Finished, survey: Option<&Survey>) -> Ou
         revocations(&data_dir.join("tls"))
     );
     let unsound = survey.and_then(|survey| data::unsound(&survey.parts));
+    let mut faults = Vec::from_iter(unsound.map(|parts| format!("it has no sound copy of {parts}")));
+    faults.extend(blocked.iter().map(|directory| format!("without {directory}")));
     let shortfall =
-        unsound.map(|parts| format!("the snapshot is restored, but it has no sound copy of {parts}"));
+        (!faults.is_empty()).then(|| format!("the snapshot is restored, but {}", faults.join(", and ")));
     Outcome { description, warnings: Vec::new(), shortfall }
 }
 

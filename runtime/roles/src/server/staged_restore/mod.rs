@@ -82,6 +82,8 @@ pub struct Finished {
     pub of_keys: String,
     /// Lines about the claims and the directories.
     pub of_data: Vec<String>,
+    /// The directories that could not be restored, each with the reason.
+    pub blocked: Vec<String>,
 }
 
 /// The content of [`RECORD`].
@@ -144,18 +146,24 @@ impl Restore<'_> {
             Some(keys) => cluster_keys::plan(data_dir, keys, self.on_other_keys)?,
             None => KeyChange::None,
         };
-        machine
-            .remove_leftovers()
-            .with_context(|| "failed to remove what an interrupted restore has left".to_owned())?;
-
         let failed = || "nothing was restored".to_owned();
         let aside = data_dir.join(format!("{REPLACED_PREFIX}{}", Timestamp::now().as_millisecond()));
         let survey = backup.as_ref().map(|(survey, _)| *survey);
-        // The images and the manifests of another cluster go with its keys.
-        let on_directory =
-            if key_change == KeyChange::Replace { OnExisting::Replace } else { self.on_existing };
-        let plan = survey.map(|survey| Plan::new(survey, machine, self.on_existing, on_directory));
-        let plan = plan.transpose().map_err(|error| explain(&failed(), error))?;
+        // The images and the manifests go with the keys. A new machine may have the factory's, which are older.
+        let on_directory = match (key_change, self.on_existing) {
+            (KeyChange::Replace, _) | (KeyChange::Add, OnExisting::Refuse) => OnExisting::Replace,
+            (_, chosen) => chosen,
+        };
+        let plan =
+            || survey.map(|survey| Plan::new(survey, machine, self.on_existing, on_directory)).transpose();
+        // This refusal must leave an interrupted restore its files. The room is measured without them.
+        if let Err(error @ RecoveryError::HasData(_)) = plan() {
+            return Err(explain(&failed(), error));
+        }
+        machine
+            .remove_leftovers()
+            .with_context(|| "failed to remove what an interrupted restore has left".to_owned())?;
+        let plan = plan().map_err(|error| explain(&failed(), error))?;
 
         let work = data_dir.join(WORK);
         file::make_private_dir(&work).with_context(failed)?;
@@ -264,6 +272,7 @@ impl Record {
             revision: rebuilt.revision,
             of_keys,
             of_data,
+            blocked: self.staged.blocked.clone(),
         })
     }
 
@@ -285,7 +294,7 @@ impl Record {
 fn unfinished(source: &str, cause: CommandError) -> CommandError {
     CommandError::caused(
         format!(
-            "the restore of {source} is not finished, and no server starts before it is; each start tries to finish it, and so does 'sampan snapshot restore'"
+            "the restore of {source} is not finished, and no server starts before it is; each start tries to finish it, and 'sampan snapshot restore' finishes or replaces it"
         ),
         cause,
     )
@@ -307,16 +316,18 @@ pub async fn finish(_: &Lock, data_dir: &Path) -> Result<Option<Finished>, Comma
 
 /// The same at a start, which also waits for a restore that is under way.
 pub(super) async fn finish_at_start(data_dir: &Path) -> Result<(), CommandError> {
-    let lock = match Lock::acquire(data_dir).await {
-        Ok(lock) => lock,
-        // The directory does not exist yet, or the start has a better message about it.
-        Err(_) if !data_dir.join(RECORD).exists() => return Ok(()),
-        Err(error) => return Err(error),
-    };
+    // Others lock a data directory too, such as the parent of a throwaway cluster.
+    if !data_dir.join(RECORD).exists() && !data_dir.join(WORK).exists() {
+        return Ok(());
+    }
+    let lock = Lock::acquire(data_dir).await?;
     if let Some(finished) = finish(&lock, data_dir).await? {
         tracing::warn!(snapshot = finished.source, "finished a restore that was interrupted");
         for line in &finished.of_data {
             tracing::info!("{line}");
+        }
+        for directory in &finished.blocked {
+            tracing::warn!("the restore has left out {directory}");
         }
     }
     Ok(())
