@@ -55,7 +55,7 @@ fn a_second_installation_keeps_the_options_of_the_first_and_says_what_changes() 
         let said = ok(&run("install", machine.path(), &[&["server"], arguments].concat()));
         (std::fs::read_to_string(machine.path().join("etc/systemd/system/sampan.service")).unwrap(), said)
     };
-    install(&["--snapshot-schedule", "0 3 * * *", "--ui", "--node-name=a"]);
+    install(&["--snapshot-schedule", "0 3 * * *", "--ui", "--node-name=a", "--force-new-cluster"]);
     let (unit, said) = install(&["--node-name", "b", "--unset", "ui"]);
     assert!(
         unit.contains("\"--snapshot-schedule=0 3 * * *\"")
@@ -65,7 +65,7 @@ fn a_second_installation_keeps_the_options_of_the_first_and_says_what_changes() 
     );
     for part in [
         "now has --node-name=b.",
-        "no longer has --node-name=a --ui.",
+        "no longer has --node-name=a --ui --force-new-cluster.",
         "keeps --snapshot-schedule=0 3 * * *;",
     ] {
         assert!(said.contains(part), "{said}");
@@ -224,7 +224,7 @@ fn no_command_takes_the_default_directory_for_one_that_a_lost_configuration_name
     write(root, "data/tls/machine.key", "");
     ok(&run("install", root, &["server", "--config", "/site.yaml"]));
     assert_eq!(mode(&root.join("data")), mode(&root.join("data/tls")), "others may share the directory");
-    let refused = run("install", root, &["server"]);
+    let refused = run("install", root, &["server", "--unset", "config"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("has its data in /data"), "{refused:?}");
 
     write(root, "var/lib/sampan/tls/machine.key", "");

@@ -11,6 +11,8 @@ use sampan_config::kept_options::{self, Given, Options};
 
 /// The option of `install` itself that stays too.
 const USER: &str = "user";
+/// The option that is meant for one start, and acts again only after a start without it.
+const NOT_KEPT: &str = "force-new-cluster";
 
 /// The service before an installation.
 pub(super) struct FormerService {
@@ -40,6 +42,7 @@ impl FormerService {
             args.options.iter().map(|word| word.to_string_lossy().into_owned()).collect();
         let former = if self.service.role == Some(args.role) { self.options.as_slice() } else { &[] };
         let mut kept = options.kept(former, &options.parse(&words), &unset)?;
+        kept.retain(|option| option.name != NOT_KEPT);
 
         // An option that a variable has given would return by that.
         for name in &unset {
