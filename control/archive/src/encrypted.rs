@@ -40,11 +40,14 @@ impl Key {
         Ok(Self::derive(&secret, "file"))
     }
 
-    /// The key in a file, which is created if it is missing. Processes that do this at the same time get the same key.
+    /// The key in a file, which is created if it is missing or the medium has lost it. Processes that do this at the same time get the same key.
     ///
     /// # Errors
     /// Those of the file system.
     pub fn read_or_create(path: &Path) -> io::Result<Self> {
+        if path.exists() && kept::read(path)?.is_none() {
+            std::fs::remove_file(path)?;
+        }
         if !path.exists() {
             let new = AtomicFile::create_in(file::parent(path), path, Mode::PRIVATE)?;
             new.file().write_all(&random::<32>()?)?;

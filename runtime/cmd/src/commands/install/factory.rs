@@ -43,16 +43,17 @@ fn key_of(service: &InstalledService) -> PathBuf {
     service.path("factory-key").unwrap_or_else(|| KEY.into())
 }
 
-/// Copies the factory's bundle to the machine.
-pub(super) fn keep_bundle(machine: &Machine, file: &Path) -> Result<(), CommandError> {
+/// Copies the factory's bundle to the machine. It may have Secrets, so only the service's user can read it.
+pub(super) fn keep_bundle(machine: &Machine, file: &Path, user: Option<&str>) -> Result<(), CommandError> {
     let to = machine.entry(Path::new(BUNDLE));
     let copy = || {
         super::create_parent(&to)?;
-        let new = AtomicFile::create(&to, Mode::Exact(0o644))?;
+        let new = AtomicFile::create(&to, Mode::PRIVATE)?;
         std::io::copy(&mut std::fs::File::open(file)?, &mut new.file())?;
         new.commit(Durability::Content)
     };
-    copy().with_context(|| format!("failed to copy {} to {}", file.display(), to.display()))
+    copy().with_context(|| format!("failed to copy {} to {}", file.display(), to.display()))?;
+    user.map_or(Ok(()), |name| super::user::chown_to(&machine.root, name, &to))
 }
 
 /// `sampan factory-reset`

@@ -88,7 +88,7 @@ pub(super) fn install(mut args: InstallArgs) -> Result<ExitCode, CommandError> {
     follow(&machine, &service, &mut options)?;
     let program = machine.own_program()?;
     if let Some(bundle) = factory::take_bundle(&machine, &service, &mut options)? {
-        factory::keep_bundle(&machine, &bundle)?;
+        factory::keep_bundle(&machine, &bundle, options.user.as_deref())?;
     }
     // Only an init system that runs is sure to be on the final machine. The compiler must have that to itself.
     let is_idle = machine.is_init_running() && !machine.is_service_running();

@@ -26,12 +26,12 @@ pub(super) fn validate(name: &str) -> Result<(), CommandError> {
     )))
 }
 
-/// Makes the user `name` of the root file system `root` the owner of `folder`; creates the user if it is missing.
+/// Makes the user `name` of the root file system `root` the owner of a file or of `folder`; creates the user if it is missing.
 pub(super) fn chown_to(root: &Path, name: &str, folder: &Path) -> Result<(), CommandError> {
     let cannot = || format!("failed to change the owner of {} to {name}", folder.display());
     let known = user_ids(root, name);
     let is_own = known.map(|(user, _)| user) == Some(folder.metadata().with_context(cannot)?.uid());
-    if !is_own && folder.read_dir().with_context(cannot)?.next().is_some() {
+    if !is_own && folder.is_dir() && folder.read_dir().with_context(cannot)?.next().is_some() {
         return Err(
             "the directory contains another user's data; create the user and change their owner with 'chown -R' first",
         )
