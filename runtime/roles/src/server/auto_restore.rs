@@ -18,8 +18,8 @@ use sampan_util::bounded;
 use sampan_util::error::chain;
 use serde::{Deserialize, Serialize};
 
+use super::cluster_secret::ClusterSecret;
 use super::open_error::explain;
-use super::snapshots::ClusterSecret;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
 use sampan_config::snapshot_text;

@@ -10,6 +10,7 @@ mod api_service;
 pub mod auto_restore;
 mod clock;
 pub mod cluster_keys;
+pub mod cluster_secret;
 mod content;
 mod control_plane;
 mod etcd;

@@ -29,7 +29,8 @@ use sampan_config::snapshot_text;
 use sampan_dev::clusters::select::Access;
 use sampan_dev::selected_dir;
 use sampan_roles::server::cluster_keys;
-use sampan_roles::server::snapshots::ClusterSecret;
+use sampan_roles::server::cluster_secret::ClusterSecret;
+use sampan_roles::server::snapshots;
 use sampan_roles::server::staged_restore::{self, Finished, Lock, Restore};
 use sampan_roles::stopped::check_stopped;
 
@@ -208,7 +209,9 @@ pub(crate) async fn passphrase(data_dir: &Path) -> Result<(Passphrase, Option<St
     let secret = ClusterSecret::read(data_dir)?;
     let recorded = async {
         let client = data::client(Access::Read, Some(data_dir.to_owned()))?;
-        secret.record_fetched(client).await.with_context(|| "the server does not respond".to_owned())
+        snapshots::record_fetched(&secret, client)
+            .await
+            .with_context(|| "the server does not respond".to_owned())
     };
     let warning = recorded.await.err().map(|error| {
         format!(

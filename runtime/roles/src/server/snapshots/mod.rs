@@ -1,6 +1,5 @@
 //! Scheduled snapshots, made by the leader, and their state in the API.
 
-mod passphrase;
 mod publish;
 mod status;
 
@@ -12,10 +11,11 @@ use sampan_meter::{Megabytes, Meter, Use};
 use sampan_recovery::{Room, Saver, Scheduled, Selection};
 use tokio::sync::watch;
 
+use super::cluster_secret::ClusterSecret;
 use super::setup::ServerSetup;
 use super::{STOP_TIMEOUT, cluster_keys};
-pub use passphrase::ClusterSecret;
 use publish::Publisher;
+pub use publish::record_fetched;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
 use sampan_config::snapshot_text;

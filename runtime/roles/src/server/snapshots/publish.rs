@@ -11,7 +11,10 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::ResourceExt as _;
-use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, PostParams};
+use kube::api::{
+    Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams,
+    PostParams,
+};
 use parking_lot::Mutex;
 use sampan_backup::{BackupError, Catalog, Destination, Observer, Outcome, Required, Schedule, Stored};
 use sampan_client::{Change, EventType, Informer, Recorder};
@@ -23,8 +26,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::ClusterSecret;
 use super::status::{Attempt, Status};
+use crate::server::cluster_secret::ClusterSecret;
 use sampan_config::settings::Settings;
 
 const FINALIZER: &str = "sampan.dev/snapshot-file";
@@ -66,7 +69,18 @@ fn resource(kind: &str, plural: &str) -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("sampan.dev", "v1", kind), plural)
 }
 
-pub(super) fn schedule_kind() -> ApiResource {
+/// Records that the owner has the cluster's passphrase, which ends the problem that asks for that.
+pub async fn record_fetched(secret: &ClusterSecret, client: kube::Client) -> Result<(), kube::Error> {
+    let schedules = Api::<DynamicObject>::all_with(client, &schedule_kind());
+    let annotations = json!({sampan_problems::PASSPHRASE_FETCHED: secret.passphrase_id()});
+    let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+    for schedule in schedules.list(&ListParams::default()).await? {
+        schedules.patch(&schedule.name_any(), &PatchParams::default(), &patch).await?;
+    }
+    Ok(())
+}
+
+fn schedule_kind() -> ApiResource {
     resource("SnapshotSchedule", "snapshotschedules")
 }
 

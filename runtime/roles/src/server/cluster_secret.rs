@@ -5,14 +5,10 @@
 
 use std::path::Path;
 
-use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams};
 use sampan_archive::encrypted::Key;
 use sampan_backup::Passphrase;
-use sampan_problems::PASSPHRASE_FETCHED;
 use sampan_util::{hex, kept};
-use serde_json::json;
 
-use super::publish::schedule_kind;
 use sampan_base::error::{CommandError, WithContext};
 
 /// The secret of a cluster for its snapshots.
@@ -49,18 +45,5 @@ impl ClusterSecret {
 
     fn derive(&self, purpose: &str) -> Key {
         Key::derive(self.0.bytes(), purpose)
-    }
-
-    /// Records that the owner has the passphrase, which ends the problem that asks for that.
-    pub async fn record_fetched(&self, client: kube::Client) -> Result<(), kube::Error> {
-        let schedules = Api::<DynamicObject>::all_with(client, &schedule_kind());
-        let patch =
-            Patch::Merge(json!({"metadata": {"annotations": {PASSPHRASE_FETCHED: self.passphrase_id()}}}));
-        for schedule in schedules.list(&ListParams::default()).await? {
-            schedules
-                .patch(&schedule.metadata.name.unwrap_or_default(), &PatchParams::default(), &patch)
-                .await?;
-        }
-        Ok(())
     }
 }
