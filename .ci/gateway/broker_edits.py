@@ -85,11 +85,14 @@ def edits(lab: Lab) -> None:
     remote.connect("remote", True, None, None, 600, {})
     remote.subscribe("up", 1)
 
-    def check_service(when: str) -> None:
+    def check_service(when: str, has_key: bool = True) -> None:
         ann = until("the broker", lambda: connect(host, "ann", "ann:first"), pause=0.5)
         check(f"{when}, the ACL holds", [ann.publish(topic, when, 1) for topic in ("up", "secret/a")], ["0x0", "0x87"])
         check("the bridge works", until("the message", lambda: f"up={when} q1" in remote.take(1)))
-        check("the certificate is served", ssl.get_server_certificate((host, 8883), timeout=60), valid["server.crt"])
+        if has_key:
+            check("the certificate is served", ssl.get_server_certificate((host, 8883), timeout=60), valid["server.crt"])
+        else:
+            check("the listener whose key is gone stays closed", await_problem(lab, "edited", "8883 stays closed"))
         check("and a revoked password is not accepted", connect(host, "bob", "bob:second").accepted, "refused 0x87")
 
     revoked = valid | {"passwords": valid["passwords"].replace("bob:", "#")}
@@ -105,7 +108,7 @@ def edits(lab: Lab) -> None:
     check_service("after the edit")
     lab.kill(NODE)
     lab.start_dev(NODE)
-    check_service("after a kill")
+    check_service("after a kill", has_key=False)
     check("the problem is still reported", await_problem(lab, "edited", *places))
     lab.configure("edited", revoked)
     check("valid files end it", until("the end of the problem", lambda: not lab.problem("edited"), pause=0.5))

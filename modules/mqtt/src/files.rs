@@ -107,6 +107,13 @@ impl Contents {
         self.private.extend(other.private);
     }
 
+    /// The files of one part, if it has any.
+    pub fn of_part(&self, part: &str) -> Option<Self> {
+        let mut own = self.clone();
+        own.files.retain(|key, _| key.split_once('\n').is_some_and(|(name, _)| name == part));
+        (!own.files.is_empty()).then_some(own)
+    }
+
     /// Records that the settings do without a part. Its key has no path.
     pub fn note_lacking(&mut self, part: &str) {
         self.files.insert(part.to_owned(), Rc::default());

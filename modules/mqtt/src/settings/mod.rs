@@ -212,7 +212,8 @@ impl Loader {
         let mut listeners = Vec::new();
         for listener in std::mem::take(&mut config.listeners) {
             match self.listener(&mut draft, &listener) {
-                Ok((rules, tls)) => {
+                Ok(None) => {}
+                Ok(Some((rules, tls))) => {
                     access.push(rules);
                     listeners.push(tls);
                     config.listeners.push(listener);
@@ -220,6 +221,11 @@ impl Loader {
                 Err(why) if listener.protocol == Protocol::WebSocket => closed.push((listener.port, why)),
                 Err(why) => return Err(why),
             }
+        }
+        if config.listeners.is_empty()
+            && let Some(error) = draft.report.errors.last()
+        {
+            return Err(error.clone());
         }
         // Version 0.5 ignored WebSocket listeners, so their mistakes must not stop a broker that has run with them.
         for (port, why) in closed {
@@ -247,16 +253,24 @@ impl Loader {
         is_allowed
     }
 
+    /// `None` if the listener stays closed.
     fn listener(
         &mut self,
         draft: &mut Draft,
         listener: &Listener,
-    ) -> Result<(Access, Option<ListenerTls>), String> {
+    ) -> Result<Option<(Access, Option<ListenerTls>)>, String> {
         let access = self.access(draft, listener)?;
         let scratch = self.scratch.clone();
         let part = tls::listener_part(listener);
-        let tls = self.part(draft, &part, |files| ListenerTls::load(listener, files, &scratch))?;
-        Ok((access, tls))
+        let error = match self.part(draft, &part, |files| ListenerTls::load(listener, files, &scratch)) {
+            Ok(tls) => return Ok(Some((access, tls))),
+            Err(error) => error,
+        };
+        // The copy has no private keys. A bad edit of one must not stop the other listeners at the next power cut.
+        let Some(former) = self.last_valid.of_part(&part) else { return Err(error) };
+        draft.contents.extend(former);
+        draft.report.add_error(format!("listener {} stays closed: {error}", listener.port));
+        Ok(None)
     }
 
     fn bridge(&mut self, draft: &mut Draft, bridge: &Bridge) -> Result<Option<BridgeTls>, String> {
