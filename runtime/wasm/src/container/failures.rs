@@ -2,7 +2,7 @@
 //! call ends.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ const LAPSE: Duration = Duration::from_secs(120);
 pub(crate) enum CallKind {
     /// An HTTP request other than a probe.
     Request,
-    /// A message. Only the first attempt can fail, so that one bad message counts once.
+    /// A message. One bad message counts once, unless [it hides others](Container::record_failed_retry).
     Message,
     /// A time of its schedule.
     Schedule,
@@ -34,6 +34,8 @@ pub(crate) enum CallKind {
 pub(crate) struct Failures {
     /// Whether the last call of each kind has succeeded. Further successes then take no lock.
     is_working: [AtomicBool; 3],
+    /// How many messages have arrived.
+    messages: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -164,6 +166,25 @@ impl Container {
             }
         };
         sampan_util::spawn(self.ended.clone().run_until_cancelled_owned(timer));
+    }
+
+    /// Records that a message has arrived.
+    pub(crate) fn record_message(&self) {
+        self.failures.messages.fetch_add(1, Relaxed);
+    }
+
+    /// Records that a message which holds up its topic has failed again, now so many times. That counts only for a container
+    /// that has handled no message, and has others waiting: it would never get to fail those.
+    pub(crate) fn record_failed_retry(&self, failures: u32) {
+        let (limit, _) = CallKind::Message.limit();
+        let mut state = self.failures.state.lock();
+        let streak = CallKind::Message.select(state.streaks.each_mut());
+        if streak.has_ever_succeeded || self.failures.messages.load(Relaxed) < limit.into() {
+            return;
+        }
+        streak.length = streak.length.max(failures.saturating_sub(1));
+        state.fail(CallKind::Message, Instant::now());
+        self.report_failures(&state);
     }
 
     /// Forgets the failed requests if that is due. Returns when to look again.

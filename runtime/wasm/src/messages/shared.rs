@@ -3,7 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use sampan_mqtt_delivery::inbox::{Body, Disposition, FileId, Summary};
+use sampan_cri::ProblemCause;
+use sampan_mqtt_delivery::inbox::{Body, Disposition, FileId, Order, Summary};
 use sampan_mqtt_wire::Message;
 
 use super::sessions::{Claim, Sessions};
@@ -14,6 +15,10 @@ use crate::container::failures::CallKind;
 use crate::container::{Container, Launch};
 use crate::mqtt::{self, Error, Link, Publisher, Publishers, Session};
 use crate::trigger::{Callee, Input, MessageExport, Outcome};
+
+/// The reason of the problem with a message that holds up its topic, and after how many failures that is one.
+pub(super) const TOPIC_STUCK: &str = "TopicStuck";
+const STUCK_AFTER: u32 = 5;
 
 /// See the module's description.
 pub(crate) struct Shared {
@@ -137,14 +142,31 @@ impl Shared {
             Ok(message) => message,
             Err(outcome) => return outcome,
         };
-        let outcome = self.callee.call(Input::Message(self.export, message)).await;
+        let outcome = self.callee.call(Input::Message(self.export, message.clone())).await;
+        if failures > 0 && matches!(outcome, Outcome::Handled | Outcome::Rejected) {
+            self.container().clear_problem(TOPIC_STUCK);
+        }
         match outcome {
             Outcome::Handled => self.container().record_success(CallKind::Message),
             Outcome::Failed if failures == 0 => self.container().record_failure(CallKind::Message),
+            Outcome::Failed if self.settings.inbox.policy.order == Order::Strict => {
+                self.record_stuck(&message.topic, failures.saturating_add(1));
+            }
             // A handler that rejects a message works.
             Outcome::Failed | Outcome::Rejected | Outcome::NoRoom => {}
         }
         outcome
+    }
+
+    /// Records that a message which holds up its topic has failed again.
+    fn record_stuck(&self, topic: &str, failures: u32) {
+        self.container().record_failed_retry(failures);
+        if failures >= STUCK_AFTER {
+            let message = format!(
+                "a message keeps failing, and holds up the topic {topic:?}; the container's log has the errors"
+            );
+            self.container().report_problem(TOPIC_STUCK, ProblemCause::Other, &message);
+        }
     }
 
     /// Publishes a message below the dead-letter topic.
@@ -161,6 +183,9 @@ impl Shared {
             Ok(()) => (Outcome::Handled, "was moved".to_owned()),
             Err(error) => (Outcome::Failed, format!("is kept ({error}), and will be moved")),
         };
+        if matches!(outcome, Outcome::Handled) {
+            self.container().clear_problem(TOPIC_STUCK);
+        }
         self.report("DeadLetter", &format!("a message that was not handled {what} to {topic:?}"));
         outcome
     }

@@ -282,14 +282,24 @@ async fn an_old_command_that_is_retried_does_not_win_over_a_newer_one() {
     let mut site = Site::subscribing(Handler::Sdk).await;
     let id = site.start_ready("valve").await;
     site.publish("in/a", "needs fix").await;
-    site.publish("in/a", "newer").await;
+    site.client("mosquitto_pub", &["-t", "in/a", "-m", "newer", "--repeat", "4"]).await;
+    let has_problems = async |site: &Site, expected: &[&str]| {
+        until(&format!("the problems are {expected:?}"), async || {
+            let problems = site.node.runtime.problems(&id).into_iter();
+            let mut reasons = Vec::from_iter(problems.map(|problem| problem.reason));
+            reasons.sort();
+            reasons == expected
+        })
+        .await;
+    };
+    has_problems(&site, &["CallsFailing", "TopicStuck"]).await;
     site.publish("in/b", "other").await;
-    site.logs(&id, "handled in/b other", 1).await;
-    site.logs(&id, "called in/a needs fix", 2).await;
+    has_problems(&site, &["TopicStuck"]).await;
     assert_eq!(site.lines(&id, "called in/a newer").await, [""; 0]);
     site.write("config/fix", "");
     site.logs(&id, "handled in/a newer", 1).await;
     assert!(site.lines(&id, "handled in/a").await[0].contains("needs fix"));
+    has_problems(&site, &[]).await;
 }
 
 #[ignore = "needs Debian's mosquitto; .ci/run runs it"]

@@ -159,6 +159,9 @@ impl Subscriber {
             }
         };
         let is_duplicate = packet.flags & DUPLICATE != 0;
+        if matches!(disposition, Disposition::Handle) {
+            self.shared.container().record_message();
+        }
         // No handler can see these, and they may be large.
         message.properties.user = Vec::new();
         let token = (message.qos, id);

@@ -78,6 +78,7 @@ impl Subscriber {
                 let cure = "set SAMPAN_MQTT_DEAD_LETTER_TOPIC to keep such messages";
                 let message = format!("a message from {topic:?} that was not handled is discarded; {cure}");
                 self.shared.report("MessageDiscarded", &message);
+                self.shared.container().clear_problem(crate::messages::shared::TOPIC_STUCK);
             }
             Action::Dropped(topic) => {
                 let message = format!(
