@@ -36,12 +36,8 @@ impl io::Write for LogFileWriter {
 
 /// Logs messages of `level`, or those that `RUST_LOG` selects, to standard error.
 pub fn init(level: &str) -> Result<(), CommandError> {
-    let filter = match std::env::var("RUST_LOG") {
-        Ok(filter) if !filter.is_empty() => filter,
-        // A simple level applies to this program's messages; openraft's details are left out.
-        _ if ["error", "warn", "info", "debug"].contains(&level) => format!("{level},openraft=error"),
-        _ => level.to_owned(),
-    };
+    let given = std::env::var("RUST_LOG").ok().filter(|filter| !filter.is_empty());
+    let filter = directives(given.as_deref().unwrap_or(level));
     let filter = EnvFilter::try_new(with_moved_targets(&filter))
         .with_context(|| format!("log level {filter:?} is invalid"))?;
     let is_terminal = io::IsTerminal::is_terminal(&io::stderr());
@@ -51,6 +47,16 @@ pub fn init(level: &str) -> Result<(), CommandError> {
         .with(fmt::layer().with_ansi(is_terminal).with_writer(io::stderr))
         .try_init()
         .map_err(|error| CommandError::new(format!("logging cannot start: {error}")))
+}
+
+/// The filter for a level or for directives. A simple level leaves out openraft's details, and the span that wasmtime would
+/// format for each call of preview 1, which takes many times as long as the call.
+fn directives(given: &str) -> String {
+    if ["error", "warn", "info", "debug"].contains(&given) {
+        format!("{given},openraft=error,wasmtime_wasi::p1=error")
+    } else {
+        given.to_owned()
+    }
 }
 
 /// Repeats each directive for `sampan::MODULE` for the crates of the layers, so that filters which were written for
@@ -80,6 +86,13 @@ mod tests {
     use tracing_subscriber::filter::Targets;
 
     use super::*;
+
+    #[test]
+    fn a_simple_level_records_no_calls_of_guests() {
+        let targets: Targets = directives("info").parse().unwrap();
+        assert!(!targets.would_enable("wasmtime_wasi::p1", &Level::INFO));
+        assert!(targets.would_enable("sampan_wasm", &Level::INFO));
+    }
 
     #[test]
     fn a_filter_of_an_earlier_version_selects_a_module_that_has_moved() {
