@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -96,6 +96,8 @@ struct Connection {
     sender: Sender,
     /// The number of requests that use it.
     requests: watch::Sender<u32>,
+    /// When its last request has ended, or else when it was opened.
+    used_at: Mutex<Instant>,
     /// Whether it takes no further requests.
     retired: AtomicBool,
     /// Cancelling it ends its tasks.
@@ -166,6 +168,7 @@ impl Pool {
             proxy,
             sender,
             requests: watch::Sender::new(1),
+            used_at: Mutex::new(Instant::now()),
             retired: AtomicBool::new(false),
             closed,
             descriptor: Mutex::new(Some(descriptor)),
@@ -206,7 +209,8 @@ impl Pool {
         let mut requests = connection.requests.subscribe();
         loop {
             drop(requests.wait_for(|count| *count == 0).await);
-            if !connection.is_retired() && self.count_idle() <= MAX_IDLE {
+            self.close_surplus();
+            if !connection.is_retired() {
                 tokio::select! {
                     _ = requests.changed() => continue,
                     () = tokio::time::sleep(IDLE_TIMEOUT) => {}
@@ -219,12 +223,14 @@ impl Pool {
         }
     }
 
-    fn count_idle(&self) -> usize {
-        self.connections
-            .lock()
-            .iter()
-            .filter(|connection| connection.is_idle() && !connection.is_retired())
-            .count()
+    /// Closes the connections that have been idle longest, if too many are.
+    fn close_surplus(&self) {
+        let connections = self.connections.lock();
+        let mut idle = Vec::from_iter(connections.iter().filter(|own| own.is_idle() && !own.is_retired()));
+        idle.sort_by_cached_key(|connection| std::cmp::Reverse(*connection.used_at.lock()));
+        for connection in idle.into_iter().skip(MAX_IDLE) {
+            drop(connection.close());
+        }
     }
 
     fn retire_if_idle(&self, connection: &Connection) -> bool {
@@ -319,6 +325,7 @@ impl Drop for PooledConnection {
         if !self.has_response {
             self.connection.retire();
         }
+        *self.connection.used_at.lock() = Instant::now();
         self.connection.requests.send_modify(|count| *count -= 1);
     }
 }

@@ -273,6 +273,35 @@ async fn idle_connections_give_way() {
 }
 
 #[tokio::test]
+async fn a_burst_to_one_server_leaves_room_for_a_connection_to_another() {
+    let listener = TcpListener::bind((UPSTREAM, 0)).await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (mut only, _) = listener.accept().await.unwrap();
+        drop(listener);
+        for _ in 0..3 {
+            read_head(&mut only).await;
+            only.write_all(b"HTTP/1.1 204 No Content\r\nseen: 1\r\n\r\n").await.unwrap();
+        }
+    });
+    let node = Node::new();
+    let client = node.client(&[]);
+    let other = format!("http://upstream:{}/", echo(None).await);
+    let mut unread = Vec::new();
+    for _ in 0..MAX_IDLE {
+        let request = post(&other, "text/plain", vec![Frame::data("text".into())]);
+        unread.push(client.send(request, RequestOptions::default(), None).await.unwrap());
+    }
+    for (response, _) in unread {
+        response.into_body().collect().await.unwrap();
+    }
+    for _ in 0..2 {
+        assert_eq!(seen(&client, get(&url)).await.unwrap(), "1");
+        node.has_connections(MAX_IDLE as u64).await;
+    }
+}
+
+#[tokio::test]
 async fn only_a_request_that_reads_is_repeated_when_the_server_closes_a_reused_connection() {
     let listener = TcpListener::bind((UPSTREAM, 0)).await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
