@@ -128,12 +128,9 @@ impl Status {
     /// 422: validation failed.
     pub fn invalid(resource: &Resource, name: &str, errors: &[FieldError]) -> Self {
         // The same sentence is not said twice, though each error remains a cause.
-        let mut texts: Vec<String> = Vec::new();
-        for text in errors.iter().map(ToString::to_string) {
-            if !texts.contains(&text) {
-                texts.push(text);
-            }
-        }
+        let mut seen = std::collections::HashSet::new();
+        let mut texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        texts.retain(|text| seen.insert(text.clone()));
         let joined =
             if texts.is_empty() { String::new() } else { format!(": {}", sampan_util::error::list(&texts)) };
         let causes = errors

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// What endpoints and network policies need of a pod that has an address and has not ended. Nodes of different versions
 /// exchange it as JSON, so a new field needs a default.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PodSummary {
     /// Its namespace.
@@ -35,7 +35,7 @@ pub struct PodSummary {
 }
 
 /// A container's port that Services and policies can name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NamedPort {
     /// Its name.
     pub name: String,

@@ -1,7 +1,7 @@
 //! The endpoints that follow from the pods which this node and its neighbours state, by the decision of the servers'
 //! EndpointSlice controller. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(super) fn changed_pods<'a>(before: &'a Statements, now: &'a Statements) -> V
     let mut changed = Vec::new();
     for (one, other) in [(before, now), (now, before)] {
         for (node, pods) in one {
-            let others = other.get(node).map(Vec::as_slice).unwrap_or_default();
+            let others: HashSet<_> = other.get(node).into_iter().flatten().collect();
             changed.extend(pods.iter().filter(|pod| !others.contains(pod)).map(Arc::as_ref));
         }
     }
