@@ -57,6 +57,17 @@ pub fn available_space(path: impl AsRef<Path>) -> io::Result<u64> {
     Ok(DiskUsage::of(path)?.available)
 }
 
+/// The mount points below a directory. Only Linux tells them.
+#[must_use]
+pub fn mounts_below(directory: &Path) -> Vec<std::path::PathBuf> {
+    let Ok(directory) = std::fs::canonicalize(directory) else { return Vec::new() };
+    let mounts = crate::bounded::read_small_string("/proc/self/mountinfo").unwrap_or_default();
+    let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
+    // The kernel escapes spaces in paths as octal numbers.
+    let points = points.map(|point| std::path::PathBuf::from(point.replace("\\040", " ")));
+    points.filter(|point| point.starts_with(&directory) && *point != directory).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::process::{Gid, Uid};
-use sampan_util::bounded;
 
 use crate::error::CommandError;
 use crate::mode::Mode;
@@ -24,12 +23,7 @@ pub(super) fn become_user(user: Uid, group: Gid) -> io::Result<()> {
 }
 
 pub(super) fn mounts_below(directory: &Path) -> Vec<PathBuf> {
-    let Ok(directory) = std::fs::canonicalize(directory) else { return Vec::new() };
-    let mounts = bounded::read_small_string("/proc/self/mountinfo").unwrap_or_default();
-    let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-    // The kernel escapes spaces in paths as octal numbers.
-    let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
-    points.filter(|point| point.starts_with(&directory) && *point != directory).collect()
+    sampan_util::disk::mounts_below(directory)
 }
 
 pub(super) fn unmount(path: &Path) -> io::Result<()> {

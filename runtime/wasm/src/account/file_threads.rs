@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use sampan_cri::ContainerConfig;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{oneshot, watch};
+use tokio_util::task::TaskTracker;
 
 use super::cpu::{CpuAccount, clock};
 use super::heap::Owner;
@@ -42,6 +43,7 @@ struct Pool {
     abandoned_calls: watch::Sender<usize>,
     threads: Arc<AtomicUsize>,
     cpu: Arc<OnceLock<Arc<CpuAccount>>>,
+    visits: TaskTracker,
 }
 
 /// Charges what the calling thread has used since it last did so.
@@ -86,7 +88,13 @@ impl FileThreads {
             .build()?;
         let handle = runtime.handle().clone();
         let abandoned_calls = watch::Sender::new(0);
-        Ok(Self(Arc::new(Pool { runtime: Some(runtime), handle, abandoned_calls, threads, cpu })))
+        let visits = TaskTracker::new();
+        Ok(Self(Arc::new(Pool { runtime: Some(runtime), handle, abandoned_calls, threads, cpu, visits })))
+    }
+
+    /// Counts the guests that [visit](super::visit) these threads.
+    pub(super) fn visits(&self) -> &TaskTracker {
+        &self.0.visits
     }
 
     /// Charges this account for the threads' CPU time from now on.

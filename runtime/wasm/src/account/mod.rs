@@ -24,6 +24,7 @@ mod instance;
 mod metered;
 mod node;
 mod pod;
+mod visit;
 mod wait_queue;
 
 use std::fmt::Display;
@@ -50,6 +51,7 @@ pub use self::node::Budget;
 pub(crate) use self::node::NodeAccount;
 use self::node::ReclaimOutcome;
 pub(crate) use self::pod::PodAccount;
+pub(crate) use self::visit::{is_visiting, visiting};
 pub(crate) use self::wait_queue::WaitQueue;
 
 /// What the kernel is assumed to hold for an open socket or file, in bytes.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use sampan_cri::ContainerConfig;
 
-use crate::account::{CpuMetered, InstanceAccount, Priority};
+use crate::account::{self, CpuMetered, InstanceAccount, Priority};
 use crate::container::command_line::program_name;
 use crate::container::commands::MAIN;
 use crate::container::exit::{ABORTED, classify};
@@ -44,10 +44,16 @@ pub(crate) async fn call(
     launch: &Arc<Launch>,
     streams: Stdio,
 ) -> Termination {
-    let call = async {
-        let account = InstanceAccount::command(&container.account, launch.descriptors())?;
-        execute(pre, InstanceContext::new(container, host, launch, account, streams)).await
+    let guest = {
+        let (container, pre, launch) = (container.clone(), pre.clone(), launch.clone());
+        Box::pin(async move {
+            let account = InstanceAccount::command(&container.account, launch.descriptors())?;
+            execute(&pre, InstanceContext::new(&container, host, &launch, account, streams)).await
+        })
     };
+    let has_tasks = matches!(pre, CommandPre::P3(_));
+    let call =
+        async { if has_tasks { guest.await } else { account::visiting(guest, &container.account).await } };
     // A panic of the host must end the container, not leave it in the running state.
     let call = AssertUnwindSafe(call).catch_unwind();
     // A command beside the container's own program may be a probe.

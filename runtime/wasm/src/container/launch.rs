@@ -175,7 +175,12 @@ impl Launch {
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let launch = self.clone();
-        self.threads.run(move || work(&launch)).await
+        let work = move || work(&launch);
+        if self.tree.is_prompt() {
+            self.threads.run_in_place(work).await
+        } else {
+            self.threads.run(work).await
+        }
     }
 
     /// The files that its guests may see. The node uses no others for them: they could plant a link to one.

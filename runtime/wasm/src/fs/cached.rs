@@ -20,7 +20,9 @@ impl Handle {
         call: impl Fn(&Self, Lookup) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         crate::account::yield_if_due().await;
-        match call(self, Lookup::Cached) {
+        // That takes more system calls, which only a shared thread needs.
+        let may_block = crate::account::is_visiting() && self.is_prompt();
+        match call(self, if may_block { Lookup::Blocking } else { Lookup::Cached }) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             result => return result,
         }

@@ -108,6 +108,11 @@ impl Gate {
         Passage(self)
     }
 
+    /// Whether nothing holds writes.
+    pub(super) fn is_open(&self) -> bool {
+        self.state.lock().holds == 0
+    }
+
     /// Begins a write if nothing holds it.
     pub(super) fn try_pass(&self) -> Option<Passage<'_>> {
         let mut state = self.state.lock();

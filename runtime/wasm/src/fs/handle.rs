@@ -169,7 +169,15 @@ impl Handle {
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let handle = self.clone();
-        self.volume.threads.run(move || work(&handle)).await
+        let work = move || work(&handle);
+        let threads = &self.volume.threads;
+        if self.is_prompt() { threads.run_in_place(work).await } else { threads.run(work).await }
+    }
+
+    /// Whether calls on it, and on the paths that begin at it, wait for nothing but the node's own disk.
+    pub(super) fn is_prompt(&self) -> bool {
+        self.is_local
+            && self.place.as_ref().map_or_else(|| self.volume.gate.is_open(), |place| place.tree.is_prompt())
     }
 
     /// Makes a call that blocks only on a file system that can hang, such as one on a lock.

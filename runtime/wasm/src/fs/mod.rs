@@ -5,7 +5,8 @@
 //! checks the permissions of the container's [`User`].
 //!
 //! Guests and the host's interfaces ([`inside`]) use files through a [`Handle`], which counts what they write,
-//! and blocks only the container's own [threads](crate::account::FileThreads). What is [`cached`] needs none.
+//! and blocks only the container's own [threads](crate::account::FileThreads). What is [`cached`] needs none, and a guest
+//! with many calls [goes there itself](crate::account::visiting).
 
 mod attributes;
 mod builder;

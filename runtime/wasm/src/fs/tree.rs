@@ -98,6 +98,15 @@ impl Tree {
         [(Path::new("/"), &self.root)].into_iter().chain(others)
     }
 
+    /// Whether calls on its files return as long as the node's own disk works.
+    pub(crate) fn is_prompt(&self) -> bool {
+        let is_local = |mount: &Mount| match &mount.source {
+            Source::Directory(volume) | Source::File(volume, _) => volume.is_local() && !volume.has_mounts,
+            Source::Device(_) => true,
+        };
+        self.root.is_local() && self.mounts.iter().all(is_local) && self.root.gate.is_open()
+    }
+
     /// The same tree without what is mounted at or below a path.
     pub(crate) fn without(&self, path: &Path) -> Self {
         let mut tree = self.clone();

@@ -64,6 +64,8 @@ pub(crate) struct Volume {
     pub(super) id: FileId,
     /// Whether its device has the node's own files or is memory: calls on it return as long as the node works.
     is_local: bool,
+    /// Whether other file systems, which may hang, were mounted below it at its container's start.
+    pub(super) has_mounts: bool,
     pub(super) quota: Option<Arc<Quota>>,
     /// The gate of its container.
     pub(super) gate: Arc<Gate>,
@@ -164,6 +166,7 @@ impl Mounter {
             provider,
             id: metadata.id,
             is_local: is_in_memory || metadata.id.0 == fs::metadata(&self.own.directory)?.dev(),
+            has_mounts: entry.is_of_machine && !sampan_util::disk::mounts_below(path).is_empty(),
             quota: self.node.quota_at(path),
             gate: gate.clone(),
             path: path.into(),

@@ -15,6 +15,7 @@ use super::mismatch::InterfaceMismatch;
 use super::{CoreGuest, Guest};
 
 /// A linked command.
+#[derive(Clone)]
 pub(crate) enum CommandPre {
     /// A core module for preview 1.
     Core(wasmtime::InstancePre<CoreGuest>),

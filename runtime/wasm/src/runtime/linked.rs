@@ -57,6 +57,7 @@ impl LinkedContainer {
 
     /// Records its end, and lets go of its program. The caller sends the event.
     pub(super) async fn finish(&self, ended: Termination, records: &Records) {
+        self.container.threads.await_visits().await;
         let ended = self.container.sync_volumes(ended).await;
         self.container.close_log(&ended).await;
         // This comes before its files are removed: a command that fails for lack of them then counts as killed.

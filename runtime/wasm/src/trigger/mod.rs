@@ -14,7 +14,7 @@ use wasmtime::Store;
 use wasmtime::component::{ComponentNamedList, Instance, Lift, Lower};
 
 use self::status::Status;
-use crate::account::{CpuMetered, is_overload, timeout_without_waits};
+use crate::account::{CpuMetered, is_overload, timeout_without_waits, visiting};
 use crate::guest::{Guest, Instantiator};
 use crate::interfaces::messaging::bindings::wasmcloud::messaging0_2_0::types as v2;
 use crate::interfaces::messaging::bindings::wasmcloud::messaging0_3_0::types as v3;
@@ -40,6 +40,7 @@ pub(crate) enum MessageExport {
 }
 
 /// What a component is called for.
+#[derive(Clone)]
 pub(crate) enum Input {
     /// A time of its schedule, in Unix seconds.
     Cron(u64),
@@ -109,7 +110,12 @@ impl Callee {
                 .map_err(trapped)?;
         // Otherwise a message that needs too much memory would end the container again after each restart.
         store.data_mut().account.fail_alone();
-        timeout_without_waits(self.timeout, invoke(&mut store, instance, input))
+        let has_tasks = store.engine().get_concurrency_support();
+        let input = input.clone();
+        let guest = Box::pin(async move { invoke(&mut store, instance, &input).await });
+        let account = &self.component.container.account;
+        let call = async { if has_tasks { guest.await } else { visiting(guest, account).await } };
+        timeout_without_waits(self.timeout, call)
             .await
             .map_err(|_| (Outcome::Failed, format!("it took longer than {seconds} s")))?
             .map_err(trapped)?

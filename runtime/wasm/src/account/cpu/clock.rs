@@ -63,7 +63,7 @@ pub(in crate::account) fn take_uncharged() -> u64 {
     charge_up_to(read(Instant::now()))
 }
 
-pub(super) fn nanos(duration: Duration) -> u64 {
+pub(in crate::account) fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 

@@ -22,7 +22,7 @@ use sampan_cri::{ContainerResources, CpuThrottling};
 use self::queue::GroupId;
 pub(crate) use self::queue::Priority;
 pub(super) use self::scheduler::Scheduler;
-pub(super) use self::task::CpuTask;
+pub(super) use self::task::{CpuTask, outside_of_turns};
 pub(crate) use self::task::{time_waited, timeout_without_waits, yield_if_due};
 
 thread_local! {

@@ -150,6 +150,15 @@ impl Drop for CpuTask {
     }
 }
 
+/// Lets `work` run for a time slice on a thread that is not the queue's, and gives it the end of that. Its task has `waited` so far.
+pub(in crate::account) fn outside_of_turns<T>(waited: Duration, work: impl FnOnce(Instant) -> T) -> T {
+    let stopwatch = Stopwatch::start();
+    let ends = stopwatch.started + Duration::from_nanos(TIME_SLICE);
+    TURN.set(Some(Turn { stopwatch, ends, waited }));
+    let _turn = TurnGuard;
+    work(ends)
+}
+
 /// It is never inlined, because a guest's stack moves between threads.
 #[inline(never)]
 fn current_turn() -> Option<Turn> {

@@ -121,7 +121,10 @@ impl Pool {
         }
         let deadline = job.deadline;
         let exchange = job.exchange.clone();
-        let mut work = CpuMetered::with_priority(counted.serve(job), &self.container.account, priority);
+        let guest = counted.serve(job).boxed();
+        let account = self.container.account.clone();
+        let work = async move { account::visiting(guest, &account).await };
+        let mut work = CpuMetered::with_priority(work, &self.container.account, priority);
         let mut resume = || (&mut work).now_or_never().is_some();
         let mut has_ended = resume();
         let mut outcome = replies.try_recv().ok().flatten();
