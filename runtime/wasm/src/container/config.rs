@@ -25,7 +25,7 @@ impl<'a> Sources<'a> {
     }
 
     fn get(&self, key: &str) -> io::Result<Option<String>> {
-        match self.spin(SPIN_TEMPLATE, key) {
+        match spin(self.launch, SPIN_TEMPLATE, key) {
             Some(template) => expand(template, &|name| self.plain(name)).map(Some),
             None if self.launch.grants.is_some() => Ok(None),
             None => self.plain(key),
@@ -33,20 +33,9 @@ impl<'a> Sources<'a> {
     }
 
     fn plain(&self, key: &str) -> io::Result<Option<String>> {
-        if is_file_name(key)
-            && let Some(directory) = &self.directory
-            && let Some(bytes) = inside::read(directory, key, MAX_BYTES)?
-        {
-            let binary =
-                |_| io::Error::new(ErrorKind::InvalidData, format!("the value of {key} is not UTF-8"));
-            let text = str::from_utf8(&bytes).map_err(binary)?;
-            return Ok(Some(text.trim_start_matches('\u{feff}').to_owned()));
-        }
-        Ok(self.launch.variable(key).or_else(|| self.spin(SPIN_VARIABLE, key)).map(str::to_owned))
-    }
-
-    fn spin(&self, prefix: &str, key: &str) -> Option<&str> {
-        self.launch.variable(&format!("{prefix}{}", key.to_ascii_uppercase()))
+        let directory = self.directory.as_ref().filter(|_| is_file_name(key));
+        let file = directory.map(|directory| inside::read(directory, key, MAX_BYTES)).transpose()?;
+        plain_value(self.launch, key, file.flatten())
     }
 
     /// All values that are text, by key.
@@ -72,6 +61,20 @@ impl<'a> Sources<'a> {
         }
         Ok(all.into_iter().collect())
     }
+}
+
+/// The value of a key that has this file, or none.
+fn plain_value(launch: &Launch, key: &str, file: Option<Vec<u8>>) -> io::Result<Option<String>> {
+    let Some(bytes) = file else {
+        return Ok(launch.variable(key).or_else(|| spin(launch, SPIN_VARIABLE, key)).map(str::to_owned));
+    };
+    let binary = |_| io::Error::new(ErrorKind::InvalidData, format!("the value of {key} is not UTF-8"));
+    let text = str::from_utf8(&bytes).map_err(binary)?;
+    Ok(Some(text.trim_start_matches('\u{feff}').to_owned()))
+}
+
+fn spin<'a>(launch: &'a Launch, prefix: &str, key: &str) -> Option<&'a str> {
+    launch.variable(&format!("{prefix}{}", key.to_ascii_uppercase()))
 }
 
 /// Whether a key can be the name of a file in a mounted ConfigMap or Secret.
@@ -117,6 +120,12 @@ pub(crate) fn resolve(launch: &Launch, template: &str) -> io::Result<String> {
 
 /// The present value of a key.
 pub(crate) async fn get(launch: &Arc<Launch>, key: String) -> io::Result<Option<String>> {
+    let has_one_file =
+        launch.grants.is_none() && spin(launch, SPIN_TEMPLATE, &key).is_none() && is_file_name(&key);
+    if has_one_file {
+        let file = launch.load(launch.config_directory().join(&key), MAX_BYTES).await?;
+        return plain_value(launch, &key, file);
+    }
     launch.blocking(move |launch| Sources::of(launch)?.get(&key)).await
 }
 

@@ -193,6 +193,11 @@ impl Launch {
         inside::directory(self.visible_tree(), path)
     }
 
+    /// See [`inside::load`].
+    pub(crate) async fn load(&self, path: std::path::PathBuf, limit: usize) -> io::Result<Option<Vec<u8>>> {
+        inside::load(self.visible_tree(), path, limit).await
+    }
+
     /// See [`inside::writable_directory`].
     pub(crate) fn writable_directory(&self, path: &Path) -> io::Result<Handle> {
         inside::writable_directory(self.visible_tree(), path)

@@ -1,4 +1,5 @@
-//! Opens a container's files on its behalf, with the paths and the permissions that the guest itself has. Blocking.
+//! Opens a container's files on its behalf, with the paths and the permissions that the guest itself has. Blocking, unless a function is
+//! asynchronous.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -6,14 +7,30 @@ use std::sync::Arc;
 
 use sampan_util::bounded;
 
-use super::{FileKind, Handle, OpenFlags, Tree};
+use super::walk::Lookup;
+use super::{FileKind, Handle, OpenFlags, Opened, Tree};
+
+const FOR_READING: OpenFlags = OpenFlags {
+    read: true,
+    write: false,
+    create: false,
+    exclusive: false,
+    truncate: false,
+    directory: false,
+    follow: true,
+    sync: false,
+};
 
 /// Opens the directory with an absolute path; `None` if it does not exist.
 pub(crate) fn directory(tree: &Arc<Tree>, path: &Path) -> io::Result<Option<Handle>> {
     if !path.is_absolute() {
-        return Err(io::Error::other(format!("{} is not an absolute path", path.display())));
+        return Err(not_absolute(path));
     }
     entry(&tree.open_root()?, &path.join("."))
+}
+
+fn not_absolute(path: &Path) -> io::Error {
+    io::Error::other(format!("{} is not an absolute path", path.display()))
 }
 
 /// Opens a directory in order to change it. Creates it and its parents, durably, unless they exist.
@@ -43,7 +60,11 @@ fn create_directories(root: &Handle, path: &Path) -> io::Result<Handle> {
 
 /// Opens an entry of any type for reading; `None` if it does not exist.
 pub(crate) fn entry(directory: &Handle, path: &Path) -> io::Result<Option<Handle>> {
-    match directory.open(path, OpenFlags { follow: true, ..OpenFlags::default() }) {
+    existing(directory.open(path, FOR_READING))
+}
+
+fn existing<T>(opened: io::Result<T>) -> io::Result<Option<T>> {
+    match opened {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         opened => opened.map(Some),
     }
@@ -64,6 +85,27 @@ pub(crate) fn read(directory: &Handle, path: impl AsRef<Path>, limit: usize) -> 
         }
         _ => error,
     })
+}
+
+/// The same for an absolute path. It does not block, and needs no other thread if the kernel has the file in memory.
+pub(crate) async fn load(tree: &Arc<Tree>, path: PathBuf, limit: usize) -> io::Result<Option<Vec<u8>>> {
+    if !path.is_absolute() {
+        return Err(not_absolute(&path));
+    }
+    let attempt = move |root: &Handle, lookup| {
+        if lookup == Lookup::Blocking {
+            return read(root, &path, limit);
+        }
+        match existing(root.open_by(&path, FOR_READING, lookup))? {
+            None => Ok(None),
+            Some(Opened::File(file)) if file.kind == FileKind::Regular => {
+                let size = usize::try_from(file.metadata()?.len()).ok().filter(|size| *size <= limit);
+                size.and_then(|size| file.read_cached(0, size)).map(Some).ok_or(ErrorKind::WouldBlock.into())
+            }
+            Some(_) => Err(ErrorKind::WouldBlock.into()),
+        }
+    };
+    Arc::new(tree.open_root()?).look_up(attempt).await
 }
 
 /// The names in a directory that are UTF-8.

@@ -110,7 +110,7 @@ impl Handle {
         self.open(name.as_ref(), flags)
     }
 
-    fn open_by(&self, path: &Path, flags: OpenFlags, lookup: Lookup) -> io::Result<Opened> {
+    pub(super) fn open_by(&self, path: &Path, flags: OpenFlags, lookup: Lookup) -> io::Result<Opened> {
         if flags.directory && (flags.create || flags.exclusive || flags.truncate) {
             return Err(Errno::INVAL.into());
         }

@@ -4,12 +4,14 @@
 //! `%%` and the key's SHA-256, and the file begins with a line that holds the encoded key.
 
 use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::path::Path;
 
 use percent_encoding::{percent_decode_str, percent_encode_byte};
 use rustix::fs::AtFlags;
 use sha2::{Digest as _, Sha256};
 
 use super::Entry;
+use crate::container::Launch;
 use crate::fs::{Handle, inside};
 use crate::system;
 
@@ -91,9 +93,20 @@ fn header(name: &str, key: &str) -> String {
 pub(super) fn get(directory: &Handle, key: &str) -> io::Result<Option<Vec<u8>>> {
     let name = file_name(directory, key)?;
     let header = header(&name, key).len();
-    let Some(mut bytes) = inside::read(directory, &name, header + MAX_VALUE_BYTES)? else { return Ok(None) };
+    Ok(inside::read(directory, &name, header + MAX_VALUE_BYTES)?.map(|bytes| without_header(bytes, header)))
+}
+
+/// The same for a reader that has not locked the store at `path`. It does not block.
+pub(super) async fn load(launch: &Launch, path: &Path, key: &str) -> io::Result<Option<Vec<u8>>> {
+    let name = shorten_name(key, encode(key))?;
+    let header = header(&name, key).len();
+    let bytes = launch.load(path.join(name), header + MAX_VALUE_BYTES).await?;
+    Ok(bytes.map(|bytes| without_header(bytes, header)))
+}
+
+fn without_header(mut bytes: Vec<u8>, header: usize) -> Vec<u8> {
     bytes.drain(..header.min(bytes.len()));
-    Ok(Some(bytes))
+    bytes
 }
 
 /// Replaces or deletes each key atomically and durably. The caller has locked the directory.

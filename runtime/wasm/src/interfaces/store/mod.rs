@@ -71,7 +71,11 @@ impl Bucket {
     }
 
     async fn get(&self, key: String) -> io::Result<Option<Vec<u8>>> {
-        self.read(move |directory| files::get(directory, &key)).await
+        // There, only the directory tells the name of a key's file.
+        if crate::system::FOLDS_FILE_NAMES {
+            return self.read(move |directory| files::get(directory, &key)).await;
+        }
+        files::load(&self.launch, &self.path, &key).await
     }
 
     async fn get_many(&self, keys: Vec<String>) -> io::Result<Vec<Entry>> {
