@@ -18,6 +18,11 @@ use crate::container::calls::{Callee, Depth, Destination, destination};
 use crate::container::grants::Grants;
 use crate::outgoing::{NextRequest, SendResult};
 
+/// How many writes to a body a guest of WASI 0.2 can make before it waits. hyper sends as many in one system call.
+const BUFFERED_WRITES: usize = 16;
+/// The most bytes of each.
+const MAX_WRITE: usize = 64 << 10;
+
 /// The hooks of one guest.
 pub(crate) struct Outgoing {
     /// The guest's container.
@@ -90,6 +95,14 @@ impl Outgoing {
 }
 
 impl WasiHttpHooks for Outgoing {
+    fn p2_outgoing_body_buffer_chunks(&mut self) -> usize {
+        BUFFERED_WRITES
+    }
+
+    fn p2_outgoing_body_chunk_size(&mut self) -> usize {
+        MAX_WRITE
+    }
+
     fn send_request(
         &mut self,
         request: Request<WasiBody>,

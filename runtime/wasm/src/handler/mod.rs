@@ -7,7 +7,6 @@
 //! - [`router`] passes a request to a component, by the [`routes`] of a Spin application: to its [`pool`] of instances,
 //!   or to a command run by [`wagi`];
 //! - [`queue`] assigns requests to a pool's instances, and [`exchange`] notices that a client has left;
-//! - [`read_ahead`] buffers the responses of guests without asynchronous functions;
 //! - [`bodies`] reads the requests of commands and of [`spin_v1`], which need a whole body at once.
 
 mod addresses;
@@ -20,7 +19,6 @@ mod exchange;
 mod pattern;
 mod pool;
 mod queue;
-mod read_ahead;
 mod router;
 mod routes;
 mod serve;

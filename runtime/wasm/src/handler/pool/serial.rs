@@ -21,7 +21,6 @@ use super::{Entry, Failure, Job, Outcome, Pool, Reply};
 use crate::account::{self, CpuMetered, InstanceAccount, Priority};
 use crate::container::calls::Depth;
 use crate::guest::Guest;
-use crate::handler::read_ahead::{MAX_DELAY, read_ahead};
 
 /// The instances of one component.
 pub(super) struct Instances {
@@ -125,12 +124,8 @@ impl Pool {
         let account = self.container.account.clone();
         let work = async move { account::visiting(guest, &account).await };
         let mut work = CpuMetered::with_priority(work, &self.container.account, priority);
-        let mut resume = || (&mut work).now_or_never().is_some();
-        let mut has_ended = resume();
-        let mut outcome = replies.try_recv().ok().flatten();
-        if !has_ended && let Some(Ok(response)) = &mut outcome {
-            has_ended = read_ahead(response.body_mut(), std::time::Instant::now() + MAX_DELAY, resume);
-        }
+        let has_ended = (&mut work).now_or_never().is_some();
+        let outcome = replies.try_recv().ok().flatten();
         if has_ended {
             return Ok(outcome);
         }
