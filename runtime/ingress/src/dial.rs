@@ -3,12 +3,14 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use http::{Request, Response, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use sampan_http::buffers::Sizes;
 use sampan_http::{Body, client};
@@ -21,6 +23,9 @@ use super::settings::{BackendProtocol, Settings};
 use sampan_network::Proxy;
 use sampan_network::remote::BoxedStream;
 use sampan_network::service::{Endpoint, Protocol, ServicePort, Via};
+
+/// For how long after a request to another backend new clients stay off the handlers' threads.
+const DIAL_MEMORY: Duration = Duration::from_secs(600);
 
 /// Why a backend did not respond.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +103,10 @@ pub(super) struct Dialer {
     pub(super) proxy: Proxy,
     pool: Pool,
     tls: Option<TlsConnector>,
+    /// When a request last went over a connection to a backend.
+    dialled_at: Mutex<Option<Instant>>,
+    /// Whether one has gone to a handler of this process.
+    has_called: AtomicBool,
 }
 
 impl Dialer {
@@ -108,7 +117,18 @@ impl Dialer {
             pool: Pool::new(proxy.new_share(), proxy.new_allowance()),
             proxy,
             tls: tls.ok().map(|config| TlsConnector::from(Arc::new(config))),
+            dialled_at: Mutex::default(),
+            has_called: AtomicBool::new(false),
         }
+    }
+
+    /// The thread for a new client. While all requests go to handlers of this process, clients are served on their threads, which
+    /// spares each request two changes of threads. Other backends must not wait for those, which guests keep busy.
+    pub(super) fn thread_for_client(&self) -> &tokio::runtime::Handle {
+        let has_dialled = self.dialled_at.lock().is_some_and(|at| at.elapsed() < DIAL_MEMORY);
+        let has_only_called = self.has_called.load(Relaxed) && !has_dialled;
+        let handlers = self.proxy.handler_threads().filter(|_| has_only_called);
+        handlers.unwrap_or_else(|| self.proxy.threads().next())
     }
 
     /// Sends a request to an endpoint.
@@ -130,10 +150,12 @@ impl Dialer {
                 continue;
             }
             if is_plain && let Some(handler) = self.proxy.handler(&endpoint) {
+                self.has_called.store(true, Relaxed);
                 let response =
                     handler(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
                 return Ok(response.map_err(BackendError::Unreachable)?.map(Download::Local));
             }
+            *self.dialled_at.lock() = Some(Instant::now());
             let target =
                 Target::new(&endpoint.locality, endpoint.address, params.backend_protocol, verified_by);
             // The endpoint may just have closed an idle connection. The request is sent again if it was not written yet,

@@ -128,7 +128,7 @@ async fn accept(by: &Arc<Inner>, listener: &TcpListener, kind: Kind) {
             Err(error) => Err(error),
         };
         let accepted = accepted.and_then(|((connection, client), admitted)| {
-            let (connection, thread) = (connection.into_std()?, by.dialer.proxy.threads().next());
+            let (connection, thread) = (connection.into_std()?, by.dialer.thread_for_client());
             let _entered = thread.enter();
             let serving = Arc::clone(by).serve(TcpStream::from_std(connection)?, client, kind, admitted);
             thread.spawn(by.connections.track_future(serving).boxed());

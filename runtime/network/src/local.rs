@@ -28,4 +28,9 @@ pub trait LocalPods: Send + Sync + 'static {
     fn handler(&self, _to: SocketAddr) -> Option<LocalHandler> {
         None
     }
+
+    /// The threads on which the handlers run.
+    fn handler_threads(&self) -> Option<&tokio::runtime::Handle> {
+        None
+    }
 }

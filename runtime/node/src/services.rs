@@ -311,6 +311,10 @@ impl LocalPods for Handlers {
         let call = self.0.handler(to)?;
         Some(Box::new(|request| Box::pin(call.send(request))))
     }
+
+    fn handler_threads(&self) -> Option<&tokio::runtime::Handle> {
+        Some(self.0.handler_threads())
+    }
 }
 
 /// The node's parts that the proxy needs.

@@ -357,6 +357,11 @@ impl Proxy {
         &self.0.threads
     }
 
+    /// The threads on which the handlers of this process run.
+    pub fn handler_threads(&self) -> Option<&tokio::runtime::Handle> {
+        self.0.config.local_pods.handler_threads()
+    }
+
     /// The handler in this process that serves an endpoint.
     pub fn handler(&self, endpoint: &Endpoint) -> Option<LocalHandler> {
         self.0.is_own_pod(endpoint).then(|| self.0.config.local_pods.handler(endpoint.address))?

@@ -45,10 +45,13 @@ impl HandlerCall {
         let request = request
             .map(|body| body.map_err(|_| wasmtime_wasi_http::Error::ConnectionTerminated).boxed_unsync());
         let handler = self.handler.clone();
-        // The caller drops this future when its client leaves.
-        let response =
-            AbortOnDropHandle::new(self.threads.spawn(async move { handler.respond(request, None).await }))
-                .await?;
+        let respond = async move { handler.respond(request, None).await };
+        let response = if Handle::current().id() == self.threads.id() {
+            respond.await
+        } else {
+            // The caller drops this future when its client leaves.
+            AbortOnDropHandle::new(self.threads.spawn(respond)).await?
+        };
         Ok(response.map(|body| ResponseBody { body, call: self }.boxed_unsync()))
     }
 }

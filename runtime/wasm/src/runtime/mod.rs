@@ -280,6 +280,12 @@ impl WasmRuntime {
         HandlerCall::new(self.inner.handler_addresses.find(to)?, self.inner.threads.http())
     }
 
+    /// The threads of the HTTP handlers. A request that is sent from them changes no threads.
+    #[must_use]
+    pub fn handler_threads(&self) -> &tokio::runtime::Handle {
+        self.inner.threads.http()
+    }
+
     /// The pods with a running container that holds updates of the site, as `namespace/name`.
     #[must_use]
     pub fn update_holders(&self) -> Vec<String> {
