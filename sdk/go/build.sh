@@ -13,7 +13,7 @@ cp ./*.go build/export_wasi_cli_run/
 # jco embeds only from a package that has a single world.
 mkdir -p build/wit/deps
 cp ../wit/*.wit ../wit/deps/*.wit build/wit/deps/
-echo 'package local:app; world app { include sampan:guest/command@0.1.0; }' >build/wit/app.wit
+echo 'package local:app; world app { include sampan:guest/command@0.1.1; }' >build/wit/app.wit
 jco embed build/core.wasm --wit build/wit -o build/typed.wasm
 jco new build/typed.wasm --wasi-reactor -o build/program.wasm
 wac plug build/program.wasm --plug ../../modules/dist/library.wasm -o build/sample.wasm

@@ -69,6 +69,8 @@ declare module "sampan" {
   export interface Database {
     /** Runs one statement, with a parameter for each `?`, and returns its rows. */
     execute(statement: string, parameters?: readonly (SqlValue | boolean | Bytes)[]): Record<string, any>[];
+    /** The same for a result of any size, whose rows are read one after the other. */
+    iterate(statement: string, parameters?: readonly (SqlValue | boolean | Bytes)[]): IterableIterator<Record<string, any>>;
     /** Commits what `work` executes, or nothing if it throws. It cannot be async. */
     transaction<T>(work: () => T): T;
   }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use fermyon::spin::sqlite::{Connection, Value};
 use sampan_guest::lan;
+use sampan_guest::sqlite::Database;
 use wasi::blobstore::blobstore;
 use wasi::blobstore::types::{IncomingValue, ObjectId, OutgoingValue};
 use wasmcloud::secrets0_1_0_draft::{reveal, store};
@@ -33,13 +34,35 @@ fn sql(label: &str, statements: &str) -> Outcome {
     shown(last.into_iter().map(|row| row.values).collect::<Vec<_>>())
 }
 
-fn put(bucket: &str, name: &str, content: &[u8]) -> Outcome {
+/// Reads a result row by row, and runs `between` on another connection after the first one. Shows the number of rows, and the last one.
+fn export(statement: &str, between: &str) -> Outcome {
+    let mut rows = Database::open("default")?.query(statement, &[])?;
+    let mut last = rows.next().transpose()?;
+    Database::open("default")?.query(between, &[])?;
+    let mut count = u64::from(last.is_some());
+    for row in rows {
+        last = Some(row?);
+        count += 1;
+    }
+    shown((count, last))
+}
+
+pub fn put(bucket: &str, name: &str, content: &[u8]) -> Outcome {
     let (bucket, value) = (blobstore::get_container(bucket)?, OutgoingValue::new_outgoing_value());
     let mut stream = value.outgoing_value_write_body().map_err(|()| "no stream")?;
     bucket.write_data(name, &value)?;
     stream.write_all(content)?;
     drop(stream);
     shown(OutgoingValue::finish(value)?)
+}
+
+/// The content of an object.
+pub fn get(bucket: &str, name: &str) -> Result<Vec<u8>, String> {
+    IncomingValue::incoming_value_consume_sync(blobstore::get_container(bucket)?.get_data(
+        name,
+        0,
+        u64::MAX,
+    )?)
 }
 
 fn blob(words: &[&str]) -> Outcome {
@@ -91,6 +114,11 @@ fn echo(to: &str, groups: &[&str]) -> Outcome {
 pub fn call(words: &[&str]) -> Option<Outcome> {
     Some(match words {
         ["sql", label, statements @ ..] => sql(label, &statements.join(" ")),
+        ["export", statements @ ..] => {
+            let statements = statements.join(" ");
+            let (statement, between) = statements.split_once('|').unwrap_or((&statements, "SELECT 1"));
+            export(statement, between)
+        }
         ["blob", rest @ ..] => blob(rest),
         ["secret", key] => {
             store::get(key).map_err(Into::into).and_then(|secret| shown(reveal::reveal(&secret)))

@@ -4,6 +4,7 @@ mod data;
 mod devices;
 mod mqtt;
 mod others;
+mod repeat;
 mod tls;
 
 use std::time::Duration;
@@ -73,6 +74,7 @@ fn call(words: &[&str]) -> Outcome {
         ["serve-tls", port, secret, clients] => tls::serve(port, secret, clients),
         ["mqtt-until-stop", broker] => mqtt::until_stop(broker),
         ["mqtt-relay", outbox] => mqtt::relay(outbox),
+        ["repeat", call, count, size] => repeat::run(call, count.parse()?, size.parse()?),
         ["wasmcloud"] => others::wasmcloud(),
         ["spin", variable] => others::spin(variable),
         ["config-keys"] => others::config_keys(),

@@ -11,10 +11,12 @@ use std::time::Duration;
 use rusqlite::types::{Assign, ValueRef};
 use rusqlite::{Connection, ErrorCode, OpenFlags, ToSql, params_from_iter};
 
-use self::protocol::{Failure, Request, Response, State, Table, Value};
+use self::protocol::{End, Failure, Request, Response, State, Value};
 
 /// How long a statement waits for the lock of another program.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+/// A page is sent once it has so many bytes.
+const PAGE_BYTES: usize = 16 << 10;
 
 impl From<rusqlite::Error> for Failure {
     fn from(error: rusqlite::Error) -> Self {
@@ -55,35 +57,73 @@ impl TryFrom<ValueRef<'_>> for Value {
     }
 }
 
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
+/// The rows that are not sent yet.
+#[derive(Default)]
+struct Page {
+    rows: Vec<u8>,
+    values: u64,
+    is_write: bool,
+}
+
+impl Page {
+    fn add(&mut self, row: &[Value]) -> io::Result<()> {
+        self.values += row.len() as u64;
+        postcard::to_io(row, &mut self.rows).map(drop).map_err(io::Error::other)
+    }
+
+    /// Sends the rows, and begins anew.
+    fn send(&mut self, end: Option<End>) -> io::Result<()> {
+        let is_write = self.is_write;
+        let Self { rows, values, .. } = std::mem::replace(self, Self { is_write, ..Self::default() });
+        let response = postcard::to_stdvec(&Response { values, is_write, end }).map_err(io::Error::other)?;
+        let length = u32::try_from(response.len() + rows.len()).map_err(io::Error::other)?;
+        let mut output = io::stdout().lock();
+        output.write_all(&[&length.to_le_bytes()[..], &response, &rows].concat())?;
+        output.flush()
+    }
+}
+
 fn main() -> io::Result<()> {
     if !locks::install() {
         return Err(io::Error::other("SQLite does not accept the node's locks"));
     }
-    let (mut input, mut output, mut connection) = (io::stdin().lock(), io::stdout().lock(), None);
+    let mut input = io::stdin().lock();
+    let mut connection = None;
     loop {
         let mut length = [0; 4];
         input.read_exact(&mut length)?;
         let mut message = vec![0; u32::from_le_bytes(length) as usize];
         input.read_exact(&mut message)?;
-        let result = match (postcard::from_bytes(&message).map_err(io::Error::other)?, &connection) {
-            (Request::Open { database, script }, _) => open(&database, &script).map(|opened| {
-                connection = Some(opened);
-                Table::default()
-            }),
-            (Request::Execute { statement, parameters }, Some(connection)) => {
-                execute(connection, &statement, &parameters)
+        let mut page = Page::default();
+        let columns = match (postcard::from_bytes(&message).map_err(io::Error::other)?, &connection) {
+            (Request::Open { database, script }, _) => {
+                connection = None;
+                open(&database, &script).map(|opened| {
+                    connection = Some(opened);
+                    Vec::new()
+                })
             }
-            (Request::Execute { .. }, None) => Err(Failure::Other("the database is not open".to_owned())),
+            (Request::Execute { statement, parameters, max_bytes }, Some(connection)) => {
+                execute(connection, &statement, &parameters, max_bytes, &mut page)
+            }
+            (Request::Explain { statement }, Some(connection)) => explain(connection, &statement, &mut page),
+            (Request::Execute { .. } | Request::Explain { .. }, None) => {
+                Err(Failure::Other("the database is not open".to_owned()))
+            }
         };
         let state = connection.as_ref().map_or_else(State::default, |connection| State {
             is_in_transaction: !connection.is_autocommit(),
             last_insert_rowid: connection.last_insert_rowid(),
             changes: connection.changes(),
+            memory_bytes: memory_bytes(),
         });
-        let message = postcard::to_stdvec(&Response { result, state }).map_err(io::Error::other)?;
-        output.write_all(&u32::try_from(message.len()).map_err(io::Error::other)?.to_le_bytes())?;
-        output.write_all(&message)?;
-        output.flush()?;
+        page.send(Some(End { columns, state }))?;
     }
 }
 
@@ -109,12 +149,54 @@ fn open(database: &str, script: &str) -> Result<Connection, Failure> {
     Ok(connection)
 }
 
-fn execute(connection: &Connection, statement: &str, parameters: &[Value]) -> Result<Table, Failure> {
-    let mut statement = connection.prepare(statement)?;
-    let columns: Vec<_> = statement.column_names().map(str::to_owned).collect();
-    let values = |row: &rusqlite::Row<'_>| {
-        (0..columns.len()).map(|index| Value::try_from(row.get_ref(index)?)).collect::<Result<_, Failure>>()
-    };
-    let rows = statement.query_and_then(params_from_iter(parameters), values)?.collect::<Result<_, _>>()?;
-    Ok(Table { columns, rows })
+fn memory_bytes() -> u64 {
+    #[cfg(target_arch = "wasm32")]
+    return core::arch::wasm32::memory_size(0) as u64 * 65_536;
+    #[cfg(not(target_arch = "wasm32"))]
+    0
+}
+
+/// Adds a row with the text of each step of a statement's plan.
+fn explain(connection: &Connection, statement: &str, page: &mut Page) -> Result<Vec<String>, Failure> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let other =
+        Connection::open_with_flags_and_vfs(connection.path().unwrap_or_default(), flags, locks::VFS)?;
+    other.busy_timeout(Duration::ZERO)?;
+    let mut plan = other.prepare(&format!("EXPLAIN QUERY PLAN {statement}"))?;
+    let mut steps = plan.raw_query();
+    while let Some(step) = steps.next()? {
+        page.add(&[Value::Text(step.get("detail")?)])?;
+    }
+    Ok(Vec::new())
+}
+
+/// Sends all pages but the last one, and returns the names of the columns.
+fn execute(
+    connection: &Connection,
+    statement: &str,
+    parameters: &[Value],
+    max_bytes: u64,
+    page: &mut Page,
+) -> Result<Vec<String>, Failure> {
+    let mut statement = connection.prepare_cached(statement)?;
+    page.is_write = !statement.readonly();
+    // A statement that writes must get to its end, where it commits.
+    let max_bytes = if page.is_write { u64::MAX } else { max_bytes };
+    let mut rows = statement.query(params_from_iter(parameters))?;
+    let mut sent = 0;
+    while let Some(row) = rows.next()? {
+        let values = (0..row.as_ref().column_count()).map(|index| Value::try_from(row.get_ref(index)?));
+        page.add(&values.collect::<Result<Vec<_>, _>>()?)?;
+        if sent + page.rows.len() as u64 > max_bytes {
+            *page = Page::default();
+            return Err(Failure::TooLarge);
+        }
+        if page.rows.len() >= PAGE_BYTES {
+            sent += page.rows.len() as u64;
+            page.send(None)?;
+        }
+    }
+    drop(rows);
+    // A statement from the cache learns of a changed table only when it runs.
+    Ok(statement.column_names().map(str::to_owned).collect())
 }

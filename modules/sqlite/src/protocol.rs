@@ -1,15 +1,17 @@
 //! The messages between a node and the guest that runs SQLite for it. Both are built from this file. A message is its
-//! length in four bytes, little-endian, and its encoding in postcard; each request gets one response.
+//! length in four bytes, little-endian, and its encoding in postcard. A request gets responses up to one that has an end.
 
 use serde::{Deserialize, Serialize};
 
 /// A request of the node, which has locked the database.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// The first request: opens a database, and fills it from the script if it is empty and the script exists.
+    /// Closes the connection if there is one, and opens a database. The script fills that if it is empty and the script exists.
     Open { database: String, script: String },
-    /// Runs one statement.
-    Execute { statement: String, parameters: Vec<Value> },
+    /// Runs one statement, which fails if it only reads, and its rows have more than so many bytes.
+    Execute { statement: String, parameters: Vec<Value>, max_bytes: u64 },
+    /// Gets a statement's plan on another connection, because that would change this one's count of changes.
+    Explain { statement: String },
 }
 
 /// A value in a row, or a parameter.
@@ -18,22 +20,25 @@ pub(crate) enum Value {
     Integer(i64),
     Real(f64),
     Text(String),
-    Blob(Vec<u8>),
+    Blob(#[serde(with = "as_bytes")] Vec<u8>),
     Null,
 }
 
-/// The result of a request, and the connection's state after it.
+/// The beginning of a response. The rest of the message is a page: whole rows, each a list of values.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Response {
-    pub(crate) result: Result<Table, Failure>,
-    pub(crate) state: State,
+    /// How many values the page has.
+    pub(crate) values: u64,
+    /// Whether its statement writes. No other statement can get these rows again.
+    pub(crate) is_write: bool,
+    pub(crate) end: Option<End>,
 }
 
-/// The rows of a statement.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Table {
-    pub(crate) columns: Vec<String>,
-    pub(crate) rows: Vec<Vec<Value>>,
+/// The names of a result's columns, and the connection's state after its request.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct End {
+    pub(crate) columns: Result<Vec<String>, Failure>,
+    pub(crate) state: State,
 }
 
 /// Why a request has failed.
@@ -41,6 +46,8 @@ pub(crate) struct Table {
 pub(crate) enum Failure {
     /// The volume is full.
     Full,
+    /// The result has more bytes than the request allows.
+    TooLarge,
     /// SQLite's message.
     Other(String),
 }
@@ -52,4 +59,19 @@ pub(crate) struct State {
     pub(crate) is_in_transaction: bool,
     pub(crate) last_insert_rowid: i64,
     pub(crate) changes: u64,
+    /// The size of the guest's memory.
+    pub(crate) memory_bytes: u64,
+}
+
+/// Copies a blob at once. serde would take it for a list, and encode one byte after the other.
+mod as_bytes {
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(<[u8]>::to_vec)
+    }
 }

@@ -7,6 +7,7 @@ mod files;
 mod load;
 mod net;
 mod process;
+mod repeat;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -46,6 +47,7 @@ fn run(words: &[&str]) -> Outcome {
         ["spin", milliseconds] => load::spin(milliseconds.parse()?),
         ["clock", milliseconds] => load::ask_the_clock(milliseconds.parse()?),
         ["alloc", mebibytes] => load::allocate(mebibytes.parse()?),
+        ["repeat", call, count, size, place] => repeat::run(call, count.parse()?, size.parse()?, place),
         ["flood", lines] => process::flood(lines.parse()?, 80, None),
         ["flood", lines, width] => process::flood(lines.parse()?, width.parse()?, None),
         ["flood", lines, width, rate] => process::flood(lines.parse()?, width.parse()?, Some(rate.parse()?)),

@@ -1,4 +1,4 @@
-//! The counters of a container that only metrics need: CPU throttling and network traffic.
+//! The counters of a container that only metrics need: CPU throttling, network traffic and slow statements.
 
 /// The counters that a container's runtime has, since the container or its sandbox started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -9,6 +9,8 @@ pub struct ContainerCounters {
     pub pod_network: Vec<NetworkCounters>,
     /// Its own traffic, if the runtime counts that.
     pub own_network: Option<NetworkCounters>,
+    /// Its slow statements, if it has used one of the node's databases.
+    pub slow_statements: Option<u64>,
 }
 
 /// The effect of a CPU limit, in periods of 100 ms.

@@ -25,6 +25,7 @@ pub(crate) async fn read(inner: &Inner, id: &str) -> Option<ContainerCounters> {
         throttling: read_small_string(group.join("cpu.stat")).ok().and_then(|stat| throttling(&stat)),
         pod_network: interfaces(&read_small_string(format!("/proc/{pid}/net/dev")).unwrap_or_default()),
         own_network: None,
+        slow_statements: None,
     })
 }
 

@@ -10,7 +10,7 @@ use wasip2::filesystem::types::{DescriptorFlags, OpenFlags, PathFlags};
 use wasip2::io::poll::{Pollable, poll};
 use wasip2::io::streams::{InputStream, OutputStream, StreamError};
 
-pub(crate) use self::generated::{sampan, wasi};
+pub(crate) use self::generated::{fermyon, sampan, wasi};
 
 #[allow(unsafe_code, missing_docs, clippy::all, clippy::restriction, reason = "generated")]
 mod generated {

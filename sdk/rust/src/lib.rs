@@ -32,6 +32,7 @@ pub mod problems;
 pub mod readiness;
 mod reuse;
 pub mod shutdown;
+pub mod sqlite;
 mod store;
 pub mod updates;
 

@@ -109,6 +109,12 @@ impl Host {
             "isUtc" => return Ok(Plain::Number(u8::from(self.zones.is_utc()).into())),
             "maxBytes" => return Ok(Plain::Number(self.limits.body_bytes() as f64)),
             "rollBack" => self.databases.borrow_mut().roll_back(&arguments.text()?),
+            // The statement has run, so its rows are not withheld for lack of time.
+            "readRows" => {
+                let rows = self.databases.borrow_mut().read(arguments.integer()?);
+                return rows.map_err(|why| format!("SQLite failed: {why}"));
+            }
+            "closeRows" => self.databases.borrow_mut().close(arguments.integer()?),
             // QuickJS checks the time only after thousands of steps, which is long if each of them waits for the disk.
             _ if self.deadline.get().has_passed(Instant::now()) => return Err(self.limits.busy_error()),
             "log" => log(&arguments.text()?, arguments.text()?),
@@ -146,7 +152,7 @@ impl Host {
                 let value = config::get(&arguments.text()?).map_err(|error| error.to_string())?;
                 Ok(value.map_or(Plain::Undefined, Plain::Text))
             }
-            "open" | "execute" | "begin" | "commit" => {
+            "open" | "query" | "begin" | "commit" => {
                 self.use_database(name, arguments).map_err(|why| format!("SQLite failed: {why}"))
             }
             _ => use_store(name, arguments).map_err(|why| format!("the store failed: {why}")),
@@ -162,7 +168,11 @@ impl Host {
         self.extend_deadlines(began.instant().elapsed());
         opened?;
         match name {
-            "execute" => return databases.execute(&database, &arguments.text()?, arguments.0.collect()),
+            "query" => {
+                let statement = arguments.text()?;
+                let max_bytes = arguments.number()? as u64;
+                return databases.query(&database, &statement, max_bytes, arguments.0.collect());
+            }
             "begin" => databases.begin(&database)?,
             "commit" => databases.commit(&database)?,
             _ => {}

@@ -1,10 +1,6 @@
 // The databases of the node's SQLite. All calls of a script share one connection to each, so a transaction cannot wait.
 ({ host, isBytes, toBytes }) => {
-  /** What a value costs in memory beside its content. */
-  const VALUE_BYTES = 16;
   const FIRST_WORD = /^(?:[\s;]|--.*|\/\*[^]*?\*\/)*(\w*)/;
-  /** A string, a quoted name, a comment, or a semicolon outside of them. */
-  const TOKEN = /'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--.*|\/\*[^]*?(?:\*\/|$)|;/g;
 
   function toParameter(value) {
     if (isBytes(value)) return toBytes(value);
@@ -14,22 +10,36 @@
     throw new TypeError("a parameter must be a string, a number, a boolean, bytes or null");
   }
 
-  /** The node copies a result into the container whole, which could end it. So SQLite measures the result first. */
-  function checkSize(name, statement, parameters) {
-    const limit = 2 * host("maxBytes");
-    const query = `(${statement.replace(TOKEN, (token) => (/^[;/-]/.test(token) ? " " : token))})`;
-    let columns;
-    try {
-      [columns] = host("execute", name, `SELECT * FROM ${query} LIMIT 0`, ...parameters);
-    } catch {
-      // It writes, or has a mistake that the statement itself will show.
-      return;
+  const tooLarge = (limit) => new RangeError(`the result is larger than the limit of ${limit} bytes: use iterate(), LIMIT or GROUP BY`);
+
+  /** Runs a statement, and returns the number of its result and the names of its columns. */
+  function query(name, statement, values, limit) {
+    if (typeof statement !== "string" || !Array.isArray(values)) throw new TypeError("expected a statement and an array of parameters");
+    const word = FIRST_WORD.exec(statement)[1].toUpperCase();
+    if (["BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"].includes(word)) {
+      throw new TypeError(`${word} would also affect other calls: use transaction()`);
     }
-    const sizes = columns.map((column) => `total(${VALUE_BYTES} + ifnull(length(CAST("${column.replaceAll('"', '""')}" AS BLOB)), 0))`);
-    const rows = Math.ceil(limit / VALUE_BYTES / columns.length) + 1;
-    const [, ...bytes] = host("execute", name, `SELECT ${sizes} FROM (SELECT * FROM ${query} LIMIT ${rows})`, ...parameters);
-    if (bytes.reduce((sum, more) => sum + more) > limit) {
-      throw new RangeError(`the result is larger than the limit of ${limit} bytes: select fewer rows with LIMIT or GROUP BY`);
+    try {
+      return host("query", name, statement, limit, ...values.map(toParameter));
+    } catch (error) {
+      throw error.message?.endsWith(`the result is larger than ${limit} bytes`) ? tooLarge(limit) : error;
+    }
+  }
+
+  /** The rows of a result, which may have so many bytes. */
+  function* readRows([result, columns], limit) {
+    try {
+      for (let total = 0, hasMore = true; hasMore; ) {
+        const batch = host("readRows", result);
+        total += batch[0];
+        hasMore = batch[1];
+        if (total > limit) throw tooLarge(limit);
+        for (let start = 2; start < batch.length; start += columns.length) {
+          yield Object.fromEntries(columns.map((column, at) => [column, batch[start + at]]));
+        }
+      }
+    } finally {
+      host("closeRows", result);
     }
   }
 
@@ -40,20 +50,13 @@
       host("open", name);
     }
     execute(statement, values = []) {
-      if (typeof statement !== "string" || !Array.isArray(values)) throw new TypeError("expected a statement and an array of parameters");
-      const word = FIRST_WORD.exec(statement)[1].toUpperCase();
-      if (["BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"].includes(word)) {
-        throw new TypeError(`${word} would also affect other calls: use transaction()`);
-      }
-      const parameters = values.map(toParameter);
-      if (["SELECT", "WITH", "VALUES"].includes(word)) checkSize(this.#name, statement, parameters);
-      const result = host("execute", this.#name, statement, ...parameters);
-      const [columns] = result;
-      const rows = [];
-      for (let start = 1; start < result.length; start += columns.length) {
-        rows.push(Object.fromEntries(columns.map((column, at) => [column, result[start + at]])));
-      }
-      return rows;
+      const limit = 2 * host("maxBytes");
+      const result = query(this.#name, statement, values, limit);
+      // A write has happened by now, and its rows cannot be selected again.
+      return [...readRows(result, /\bRETURNING\b/i.test(statement) ? Infinity : limit)];
+    }
+    iterate(statement, values = []) {
+      return readRows(query(this.#name, statement, values, Number.MAX_SAFE_INTEGER), Infinity);
     }
     transaction(work) {
       const refusal = "the function of a transaction cannot be async";

@@ -5,7 +5,8 @@ cd "$(dirname "$0")"
 work=$(mktemp -d)
 trap 'rm -r "$work"' EXIT
 mkdir -p "$work/wit/deps"
-cp ../wit/wasi/*.wit ../wit/sqlite.wit ../../../../sdk/wit/deps/messaging.wit ../../../../sdk/wit/deps/cli.wit "$work/wit/deps/"
+cp ../wit/wasi/*.wit "$work/wit/deps/"
+for package in cli messaging spin; do cp "../../../../sdk/wit/deps/$package.wit" "$work/wit/deps/"; done
 
 # section ITEMS: prints what an empty module with HTTP, SQLite and these items of a world has after its header of eight bytes.
 section() {

@@ -31,6 +31,7 @@ struct SampleSource<'a> {
     /// The container's specification; `None` for a pod or the machine.
     container: Option<&'a Container>,
     throttling: Option<CpuThrottling>,
+    slow_statements: Option<u64>,
     network: &'a [NetworkCounters],
 }
 
@@ -89,6 +90,12 @@ const FAMILIES: &[Family] = &[
         let limit = resources::limit(s.container?, "memory");
         Some(limit.map_or(0, |limit| limit.value()).to_string())
     }),
+    (
+        "sampan_container_slow_statements_total",
+        Counter,
+        "SQLite statements that took a second or more.",
+        |s| Some(s.slow_statements?.to_string()),
+    ),
 ];
 
 /// A counter of network interfaces: name, help, and a function from an interface to its value, if it has one.
@@ -192,6 +199,7 @@ fn of_node(node: &machine::Usage) -> SampleSource<'static> {
         started_at: Some(node.booted_at),
         container: None,
         throttling: None,
+        slow_statements: None,
         network: &[],
     }
 }
@@ -206,6 +214,7 @@ fn of_pod<'a>(pod: &'a PodUsage, id: &'a str) -> SampleSource<'a> {
         started_at: pod.started_at,
         container: None,
         throttling: None,
+        slow_statements: None,
         network: &[],
     }
 }
@@ -225,6 +234,7 @@ fn of_container<'a>(
         started_at: used.started_at(),
         container,
         throttling: used.counters.throttling,
+        slow_statements: used.counters.slow_statements,
         network: &[],
     }
 }

@@ -243,6 +243,7 @@ impl Container {
             throttling: self.account.cpu.throttling(),
             pod_network: Vec::new(),
             own_network: Some(self.traffic.counters()),
+            slow_statements: None,
         }
     }
 

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The first and the longest pause between two attempts.
 const RETRY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(8));
 /// All bytes that SQLite locks: the pending byte, the reserved byte, and those of readers.
-const SQLITE_BYTES: Bytes = Bytes { start: 0x4000_0000, length: 512 };
+pub(crate) const SQLITE_BYTES: Bytes = Bytes { start: 0x4000_0000, length: 512 };
 /// The byte after these, by which the node's own connections to a database take turns.
 pub(crate) const TURN_BYTE: Bytes = Bytes { start: SQLITE_BYTES.start + SQLITE_BYTES.length, length: 1 };
 

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -10,6 +11,7 @@ use sampan_cri::ContainerEvent;
 use tokio::sync::{OnceCell, broadcast};
 use tokio_util::task::TaskTracker;
 
+use super::idle::IdleEngines;
 use super::lifecycle::Lifecycle;
 use super::program::{LoadError, Program, RunMode};
 use crate::mqtt::Publishers;
@@ -38,6 +40,10 @@ pub(crate) struct HostState {
     pub custom: Vec<Arc<dyn Any + Send + Sync>>,
     /// Counts the instances whose states for those interfaces are not dropped yet.
     pub custom_states: TaskTracker,
+    /// The instances of SQLite that have no connection.
+    pub idle_sqlite: IdleEngines,
+    /// How many of their statements were slow.
+    pub slow_statements: AtomicU64,
     load_sqlite: SqliteLoader,
     sqlite: OnceCell<Arc<Program>>,
 }
@@ -63,6 +69,8 @@ impl HostState {
             log_level: Mutex::default(),
             custom,
             custom_states: TaskTracker::new(),
+            idle_sqlite: IdleEngines::default(),
+            slow_statements: AtomicU64::new(0),
             load_sqlite,
             sqlite: OnceCell::new(),
         }))
@@ -76,6 +84,11 @@ impl HostState {
                 "an interface of the embedding program still works for a container that has ended"
             );
         }
+    }
+
+    /// How many statements were slow; `None` if the container has used no database.
+    pub(crate) fn count_slow_statements(&self) -> Option<u64> {
+        self.sqlite.initialized().then(|| self.slow_statements.load(std::sync::atomic::Ordering::Relaxed))
     }
 
     /// The guest that runs SQLite; the first call loads it.

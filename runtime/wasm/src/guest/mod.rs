@@ -11,6 +11,7 @@ mod custom_states;
 pub(crate) mod files;
 mod host_state;
 mod http;
+mod idle;
 pub(crate) mod instance;
 mod instantiator;
 mod lifecycle;

@@ -69,6 +69,7 @@ const INTERFACES: &[(&str, Define)] = &[
         ),
     ),
     ("sampan:lifecycle/updates@0.1.0", define!(lifecycle::bindings::sampan::lifecycle::updates)),
+    ("sampan:sqlite/streaming@0.1.0", define!(sqlite::streaming::bindings::sampan::sqlite::streaming)),
     ("sampan:tls/client@0.1.0", define!(tls::bindings::sampan::tls::client)),
     ("sampan:tls/server@0.1.0", define!(tls::bindings::sampan::tls::server)),
     (TOOLBOX, define!(attributes::bindings::sampan::toolbox_files::attributes)),

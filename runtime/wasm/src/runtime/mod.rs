@@ -540,7 +540,12 @@ impl ContainerRuntime for WasmRuntime {
     }
 
     async fn container_counters(&self, id: &ContainerId) -> sampan_cri::ContainerCounters {
-        self.inner.container(id).map(|container| container.counters()).unwrap_or_default()
+        let linked = match self.inner.tables.lock().containers.get(id) {
+            Some(ContainerEntry::Current(linked)) => linked.clone(),
+            _ => return sampan_cri::ContainerCounters::default(),
+        };
+        let slow_statements = linked.host.as_ref().and_then(|host| host.count_slow_statements());
+        sampan_cri::ContainerCounters { slow_statements, ..linked.container.counters() }
     }
 
     async fn container_stats(&self, id: &ContainerId) -> Result<ContainerStats, RuntimeError> {

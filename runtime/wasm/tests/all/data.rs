@@ -48,9 +48,11 @@ async fn databases_last_as_long_as_their_volume_and_are_shared_in_transactions()
 async fn a_query_has_only_its_containers_memory_and_time_and_a_killed_one_leaves_no_trace() {
     let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
     guest.config.resources.memory_limit_bytes = Some(16 << 20);
-    let greedy = format!("sql default {FOR_EVER} SELECT i FROM n");
+    let greedy = format!("sql default {FOR_EVER} SELECT zeroblob(1000) FROM n");
+    let sorted = format!("sql default {FOR_EVER} SELECT group_concat(hex(zeroblob(50000))) FROM n");
     let table = [
-        (greedy.as_str(), r#"error: Error::Io("SQLite has ended: memory limit"#),
+        (greedy.as_str(), r#"error: Error::Io("the result is larger than"#),
+        (sorted.as_str(), r#"error: Error::Io("SQLite has ended: memory limit"#),
         ("sql default CREATE TABLE t (n)", "[]"),
     ];
     guest.check(&table).await;
@@ -77,26 +79,92 @@ async fn a_query_has_only_its_containers_memory_and_time_and_a_killed_one_leaves
 }
 
 #[tokio::test]
-async fn a_commit_waits_for_a_reader_with_the_locks_of_sqlite_on_linux() {
+async fn a_large_result_is_read_in_little_memory_and_stops_no_writer() {
     let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
-    let not_text =
-        ("sql default SELECT CAST(x'ff' AS TEXT)", r#"error: Error::Io("a text of the result is not UTF-8"#);
-    guest.check(&[("sql default CREATE TABLE t (n)", "[]"), not_text]).await;
-    let path = guest.node.path("volume/default.db");
-    let (reader, before) = (fs::File::open(&path).unwrap(), fs::read(&path).unwrap());
-    // These are the bytes of SQLite's readers. A lock of the process would end when the node closes the file.
+    guest.config.resources.memory_limit_bytes = Some(8 << 20);
+    let fill =
+        format!("sql default CREATE TABLE t AS {FOR_EVER} SELECT i, hex(zeroblob(400)) FROM n LIMIT 5000");
+    let table = [
+        (fill.as_str(), "[]"),
+        ("export SELECT * FROM t|DELETE FROM t WHERE i = 5000", "(5000, Some([Value::Integer(5000),"),
+        ("export SELECT * FROM t", "(4999, Some([Value::Integer(4999),"),
+        ("sql default SELECT * FROM t", r#"error: Error::Io("the result is larger than"#),
+    ];
+    guest.check(&table).await;
+}
+
+#[tokio::test]
+async fn a_connection_gets_nothing_of_the_previous_one() {
+    let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
+    let table = [
+        ("sql default CREATE TABLE t (n)|CREATE TEMP TABLE own (n)|PRAGMA query_only = 1", "[]"),
+        ("sql default SELECT * FROM own", r#"error: Error::Io("no such table"#),
+        (
+            "sql default INSERT INTO t VALUES (1)|SELECT * FROM t|ALTER TABLE t ADD m|SELECT * FROM t",
+            "[[Value::Integer(1), Value::Null]]",
+        ),
+        ("sql other SELECT * FROM t", r#"error: Error::Io("no such table"#),
+    ];
+    guest.check(&table).await;
+}
+
+#[tokio::test]
+async fn a_slow_statement_is_logged_with_its_plan_and_counted() {
+    let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
+    guest.check(&[("sql default CREATE TABLE t (n)|INSERT INTO t VALUES (1)", "[]")]).await;
+    // A busy machine's waits for the CPU do not count, so the pause may have to be longer.
+    for pause in [1500, 6000, 24_000].map(Duration::from_millis) {
+        let reader = lock_as_reader(&guest);
+        let id =
+            guest.start(&["sql default UPDATE t SET n = n + 1 WHERE n != ?|SELECT changes()", "stop"]).await;
+        await_journal(&guest, &id).await;
+        tokio::time::sleep(pause).await;
+        drop(reader);
+        guest.node.logged(&id, "[[Value::Integer(1)]]").await;
+        let slow = guest.node.runtime.container_counters(&id).await.slow_statements;
+        let (_, line) = guest.node.log(&id).await.remove(0);
+        guest.node.runtime.stop_container(&id, Duration::ZERO).await.unwrap();
+        if slow == Some(1) {
+            return assert!(
+                line.ends_with(r#""UPDATE t SET n = n + 1 WHERE n != ?"; its plan: "SCAN t""#),
+                "{line}"
+            );
+        }
+    }
+    panic!("the statement has not counted as slow");
+}
+
+/// Locks the database as SQLite's readers do. A lock of the process would end when the node closes the file.
+fn lock_as_reader(guest: &Guest) -> fs::File {
+    let reader = fs::File::open(guest.node.path("volume/default.db")).unwrap();
     let readers =
         libc::flock { l_type: libc::F_RDLCK as _, l_whence: 0, l_start: 0x4000_0002, l_len: 510, l_pid: 0 };
     #[allow(unsafe_code, reason = "rustix locks only whole files")]
     // SAFETY: the descriptor is open, and the command takes this structure.
     let result = unsafe { libc::fcntl(reader.as_raw_fd(), libc::F_OFD_SETLK, &raw const readers) };
     assert_eq!(result, 0);
+    reader
+}
 
-    let (begun, id) = (Instant::now(), guest.start(&["sql default INSERT INTO t VALUES (1)"]).await);
+async fn await_journal(guest: &Guest, id: &sampan_cri::ContainerId) {
+    let begun = Instant::now();
     while !guest.node.path("volume/default.db-journal").exists() {
-        assert!(begun.elapsed() < super::node::TEST_TIMEOUT, "{:?}", guest.node.log(&id).await);
+        assert!(begun.elapsed() < super::node::TEST_TIMEOUT, "{:?}", guest.node.log(id).await);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+}
+
+#[tokio::test]
+async fn a_commit_waits_for_a_reader_with_the_locks_of_sqlite_on_linux() {
+    let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
+    let not_text =
+        ("sql default SELECT CAST(x'ff' AS TEXT)", r#"error: Error::Io("a text of the result is not UTF-8"#);
+    guest.check(&[("sql default CREATE TABLE t (n)", "[]"), not_text]).await;
+    let before = fs::read(guest.node.path("volume/default.db")).unwrap();
+    let reader = lock_as_reader(&guest);
+
+    let id = guest.start(&["sql default INSERT INTO t VALUES (1)"]).await;
+    await_journal(&guest, &id).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(std::io::Read::bytes(std::io::BufReader::new(&reader)).map(Result::unwrap).eq(before));
     drop(reader);

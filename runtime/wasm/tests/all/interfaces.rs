@@ -44,7 +44,9 @@ impl Guest {
     pub(crate) async fn output(&self, id: &ContainerId) -> Vec<String> {
         let exit = self.node.ended(id).await;
         assert_eq!(exit.code, 0, "{exit:?}");
-        self.node.log(id).await.into_iter().map(|(_, line)| line).collect()
+        let lines = self.node.log(id).await.into_iter().map(|(_, line)| line);
+        // On a slow machine, any statement may be slow.
+        lines.filter(|line| !line.starts_with("warning: a statement")).collect()
     }
 
     /// Runs a container with these calls, and checks how each result begins.

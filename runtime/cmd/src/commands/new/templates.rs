@@ -52,7 +52,7 @@ const INTERFACES: [File; 5] = [
     ("wit/deps/config.wit", interface!("config.wit")),
     ("wit/deps/keyvalue.wit", interface!("keyvalue.wit")),
     ("wit/deps/logging.wit", interface!("logging.wit")),
-    ("wit/deps/sqlite.wit", text!("wit/sqlite.wit")),
+    ("wit/deps/spin.wit", interface!("spin.wit")),
 ];
 const HTTP_INTERFACES: [File; 3] = [
     ("wit/deps/http.wit", text!("wit/wasi/http.wit")),

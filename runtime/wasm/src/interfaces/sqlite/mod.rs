@@ -1,12 +1,15 @@
-//! Spin's SQLite interfaces. A database is a file of the container, so a volume decides how long it lasts.
+//! Spin's SQLite interfaces, and `sampan:sqlite`. A database is a file of the container, so a volume decides how long it lasts.
 //!
-//! SQLite itself is a guest (`modules/sqlite`): [`session`] runs an instance of it for each connection.
+//! SQLite itself is a guest (`modules/sqlite`): each [`session`] has an instance of it.
 //! So neither a query nor a crafted database file reaches native code or the machine's files. The node does the
 //! locking.
 
+mod engine;
 #[path = "../../../../../modules/sqlite/src/protocol.rs"]
 mod protocol;
+mod rows;
 mod session;
+pub(super) mod streaming;
 
 use std::io;
 use std::sync::Arc;
@@ -20,8 +23,10 @@ use wasmtime::component::{Accessor, FutureReader, HasSelf, Resource, StreamReade
 use self::bindings::fermyon::spin::sqlite::{self as v2, Error, QueryResult, RowResult, Value};
 use self::bindings::spin::sqlite::sqlite as v3;
 use self::protocol::{Failure, Request, State};
+use self::rows::Rows;
 use self::session::Session;
 use super::{delete, push_resource};
+use crate::account::Account;
 use crate::guest::Guest;
 
 /// The types and traits that wasmtime generates.
@@ -44,10 +49,27 @@ pub(super) mod bindings {
 /// The memory that a connection is expected to take.
 const CONNECTION_BYTES: u64 = 2 << 20;
 
+/// The most bytes of a result, which takes them on the container's disk.
+const MAX_RESULT_BYTES: u64 = 256 << 20;
+/// So many bytes stay in memory of a result that may be too large for that.
+const FIRST_BYTES: u64 = 64 << 10;
+/// A result of this size is never refused for lack of room.
+const MIN_RESULT_BYTES: u64 = 256 << 10;
+
 /// A connection. It has no session after that has failed, or a call was cancelled.
 #[derive(Clone)]
 #[allow(unreachable_pub, reason = "the generated bindings export it")]
-pub struct Connection(Arc<Mutex<Option<Session>>>);
+pub struct Connection(Arc<Slot>);
+
+struct Slot(Mutex<Option<Session>>);
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        if let Some(session) = self.0.get_mut().take() {
+            session.close();
+        }
+    }
+}
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
@@ -59,6 +81,7 @@ impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Full => Self::DatabaseFull,
+            Failure::TooLarge => Self::Io("the result is too large".to_owned()),
             Failure::Other(message) => Self::Io(message),
         }
     }
@@ -99,29 +122,64 @@ impl Connection {
             if grants.is_some_and(|grants| grants.check_database(&label).is_err()) {
                 return Err(Error::AccessDenied);
             }
-            let (mut session, request) = Session::start(container, host, &label).await?;
-            session.exchange(&request).await??;
-            Ok(Self(Arc::new(Mutex::new(Some(session)))))
+            let session = Session::open(container, host, &label).await??;
+            Ok(Self(Arc::new(Slot(Mutex::new(Some(session))))))
         })
     }
 
-    async fn execute(self, statement: String, parameters: Vec<Value>) -> Result<QueryResult, Error> {
-        let request =
-            Request::Execute { statement, parameters: parameters.into_iter().map(Into::into).collect() };
-        let mut slot = self.0.lock().await;
+    /// Runs a statement whose result may have so many bytes.
+    async fn query(self, statement: String, parameters: Vec<Value>, max_bytes: u64) -> Result<Rows, Error> {
+        let max_bytes = max_bytes.min(MAX_RESULT_BYTES);
+        let parameters = parameters.into_iter().map(Into::into).collect();
+        let mut slot = self.0.0.lock().await;
         // The session is out of its slot during the exchange, so that a failure or a cancellation drops it.
         let mut session = slot.take().ok_or(Error::InvalidConnection)?;
-        let result = session.exchange(&request).await?;
+        let in_memory = if max_bytes <= room(session.account()) { u64::MAX } else { FIRST_BYTES };
+        let request = Request::Execute { statement, parameters, max_bytes };
+        let result = session.exchange(&request, Rows::new(in_memory)).await?;
         *slot = Some(session);
-        let table = result?;
-        let rows =
-            table.rows.into_iter().map(|row| RowResult { values: row.into_iter().map(Into::into).collect() });
-        Ok(QueryResult { columns: table.columns, rows: rows.collect() })
+        result.map_err(|failure| match failure {
+            Failure::TooLarge => Error::Io(format!("the result is larger than {max_bytes} bytes")),
+            other => other.into(),
+        })
+    }
+
+    /// Runs a statement, and returns its whole result, if that fits into the container's memory.
+    async fn execute(
+        self,
+        account: &Account,
+        statement: String,
+        parameters: Vec<Value>,
+    ) -> Result<QueryResult, Error> {
+        let room = room(account);
+        let max_bytes = (room / 2).min(account.node().largest_copy() as u64 / 8);
+        let mut result = self.query(statement, parameters, max_bytes).await?;
+        if result.decoded_bytes() > room && !result.is_of_write {
+            return Err(Error::Io(format!(
+                "the result is larger than the {room} bytes for which the container has room; read it with sampan:sqlite"
+            )));
+        }
+        let mut rows = Vec::new();
+        while result.has_more() {
+            rows.extend(next_rows(&mut result).await?);
+        }
+        Ok(QueryResult { columns: result.columns, rows })
     }
 
     async fn state(self) -> State {
-        self.0.lock().await.as_ref().map_or_else(State::default, |session| session.state)
+        self.0.0.lock().await.as_ref().map_or_else(State::default, |session| session.state)
     }
+}
+
+/// The memory for a result, which is in the node's memory and in the guest's at the same time.
+fn room(account: &Account) -> u64 {
+    (account.limit().saturating_sub(account.used()) / 2).max(MIN_RESULT_BYTES)
+}
+
+/// The next page of a result.
+async fn next_rows(result: &mut Rows) -> io::Result<Vec<RowResult>> {
+    let convert = |row: Vec<protocol::Value>| RowResult { values: row.into_iter().map(Into::into).collect() };
+    Ok(result.next().await?.into_iter().map(convert).collect())
 }
 
 /// The blocking methods that both versions have.
@@ -138,7 +196,8 @@ macro_rules! common_methods {
             statement: String,
             parameters: Vec<Value>,
         ) -> Result<Result<QueryResult, Error>> {
-            Ok(self.table().get(&connection)?.clone().execute(statement, parameters).await)
+            let account = self.container().account.clone();
+            Ok(self.table().get(&connection)?.clone().execute(&account, statement, parameters).await)
         }
 
         async fn drop(&mut self, connection: Resource<Connection>) -> Result<()> {
@@ -168,7 +227,7 @@ impl v3::HostConnection for Guest {
 }
 
 type Host = Accessor<Guest, HasSelf<Guest>>;
-type Rows = (Vec<String>, StreamReader<RowResult>, FutureReader<Result<(), Error>>);
+type StreamedRows = (Vec<String>, StreamReader<RowResult>, FutureReader<Result<(), Error>>);
 
 fn connection(host: &Host, resource: &Resource<Connection>) -> Result<Connection> {
     host.with(|mut access| Ok(access.get().table().get(resource)?.clone()))
@@ -185,12 +244,13 @@ impl v3::HostConnectionWithStore<Guest> for HasSelf<Guest> {
         resource: Resource<Connection>,
         statement: String,
         parameters: Vec<Value>,
-    ) -> Result<Result<Rows, Error>> {
-        let QueryResult { columns, rows } =
-            match connection(host, &resource)?.execute(statement, parameters).await {
-                Ok(result) => result,
-                Err(error) => return Ok(Err(error)),
-            };
+    ) -> Result<Result<StreamedRows, Error>> {
+        let mut result = match connection(host, &resource)?.query(statement, parameters, u64::MAX).await {
+            Ok(result) => result,
+            Err(error) => return Ok(Err(error)),
+        };
+        let columns = std::mem::take(&mut result.columns);
+        let rows = streaming::Producer::new(result);
         let end = std::future::ready(Result::<_>::Ok(Ok(())));
         host.with(|mut access| {
             Ok(Ok((columns, StreamReader::new(&mut access, rows)?, FutureReader::new(&mut access, end)?)))

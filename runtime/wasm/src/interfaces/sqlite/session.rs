@@ -1,41 +1,45 @@
-//! One instance of the guest that runs SQLite. It only runs within the calls of the guest that it works for, and is in
-//! the same container's account. SQLite takes its usual locks. Beside that, the node's sessions of a database take turns
+//! One connection to a database. SQLite takes its usual locks. Beside that, the node's sessions of a database take turns
 //! for each statement or transaction, so that none of them fails because another one has begun to write.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
 use sampan_resources::Lease;
-use tokio_util::sync::CancellationToken;
 
-use super::protocol::{Failure, Request, Response, State, Table};
-use crate::account::InstanceAccount;
+use super::engine::Engine;
+use super::protocol::{Failure, Request, State, Value};
+use super::rows::Rows;
+use crate::account::{Account, time_waited};
 use crate::container::state_directory::StateKind;
 use crate::container::{Container, Launch};
-use crate::fs::lock::{self, Lock, TURN_BYTE};
+use crate::fs::lock::{self, Lock, SQLITE_BYTES, TURN_BYTE};
 use crate::fs::{Handle, OpenFlags, inside};
 use crate::guest::HostState;
-use crate::guest::instance::{self, InstanceContext};
 use crate::interfaces::store::files::encode;
-use crate::stdio::output::PipeStream;
-use crate::stdio::{Pipe, Stdin, Stdio};
 
 /// The directory with the scripts that fill new databases.
 const SCRIPTS: &str = "/etc/sqlite";
+/// A statement that takes so long, without its waits for its turn and for the CPU, is logged.
+const SLOW_STATEMENT: Duration = Duration::from_secs(1);
+/// The most characters of a statement, and of its plan, in the log.
+const MAX_LOGGED: usize = 1000;
+/// An instance whose memory has grown beyond this serves no further connection.
+const MAX_KEPT_BYTES: u64 = 2 << 20;
 
 /// See the module's description.
 pub(super) struct Session {
-    guest: BoxFuture<'static, wasmtime::Result<()>>,
-    requests: Pipe,
-    responses: Pipe,
-    /// The most bytes of a response.
-    limit: usize,
-    /// It is dropped after the guest, so that the turn lasts as long as that can write. `None` if it can only be read.
+    engine: Engine,
+    /// It is dropped after the engine, so that the turn lasts as long as that can write. `None` if it can only be read.
     database: Option<Arc<Handle>>,
+    /// The stem of the database's file.
+    name: String,
     /// The state after the last response.
     pub state: State,
+    container: Arc<Container>,
+    host: Arc<HostState>,
     _leases: [Lease; 2],
 }
 
@@ -61,101 +65,112 @@ fn open_file(launch: &Launch, path: &Path, name: &str) -> io::Result<Option<Arc<
 }
 
 impl Session {
-    /// A session for the database with this label, and the request that opens it.
-    pub(super) async fn start(
+    /// Opens the database with this label.
+    pub(super) async fn open(
         container: Arc<Container>,
         host: Option<Arc<HostState>>,
         label: &str,
-    ) -> io::Result<(Self, Request)> {
+    ) -> io::Result<Result<Self, Failure>> {
         let host = host.ok_or_else(|| io::Error::other("the container's own program has no SQLite"))?;
-        let program = host.sqlite().await.map_err(io::Error::other)?;
-        let command_slot = container.account.take_command().map_err(io::Error::other);
-        let descriptor = container.account.take_descriptors(1).map_err(io::Error::other);
+        let engine = match host.idle_sqlite.take().and_then(|engine| engine.downcast().ok()) {
+            Some(engine) => *engine,
+            None => Engine::start(container.clone(), host.clone()).await?,
+        };
+        let command_slot = container.account.take_command().map_err(io::Error::other)?;
+        let descriptor = container.account.take_descriptors(1).map_err(io::Error::other)?;
+
         let launch = container.launched()?.clone();
-        let stem = encode(if label.is_empty() { "default" } else { label });
+        let name = encode(if label.is_empty() { "default" } else { label });
         let directory = launch.directory_of(StateKind::DATABASES).to_owned();
-        let path = format!("{directory}/{stem}.db");
         container.check_persistence(directory.as_ref(), StateKind::DATABASES.description);
-        let name = format!("{stem}.db");
-        let database = launch.blocking(move |launch| open_file(launch, directory.as_ref(), &name)).await;
+        let file = format!("{name}.db");
+        let path = format!("{directory}/{file}");
+        let database = launch.blocking(move |launch| open_file(launch, directory.as_ref(), &file)).await;
         let database =
             database.map_err(|error| io::Error::other(format!("{path} cannot be opened: {error}")))?;
 
-        let requests = Pipe::default();
-        let responses = Pipe::default();
-        let limit = container.account.node().largest_copy();
-        let stdin = Stdin::new(requests.clone(), CancellationToken::new(), false);
-        let streams =
-            Stdio { stdout: Arc::new(PipeStream::new(responses.clone(), false)), ..container.streams(stdin) };
-        let guest = Box::pin(async move {
-            let Some(pre) = program.command() else { wasmtime::bail!("SQLite's module is not a command") };
-            let account = InstanceAccount::command(&container.account, launch.descriptors())?;
-            instance::execute(pre, InstanceContext::new(&container, Some(host), &launch, account, streams))
-                .await
-        });
-        let session = Self {
-            guest,
-            requests,
-            responses,
-            limit,
-            database,
-            state: State::default(),
-            _leases: [command_slot?, descriptor?],
-        };
-        Ok((session, Request::Open { database: path, script: format!("{SCRIPTS}/{stem}.sql") }))
+        let request = Request::Open { database: path, script: format!("{SCRIPTS}/{name}.sql") };
+        let state = State::default();
+        let mut session =
+            Self { engine, database, name, state, container, host, _leases: [command_slot, descriptor] };
+        Ok(session.exchange(&request, Rows::default()).await?.map(|_| session))
     }
 
-    /// Sends a request and returns its result.
+    pub(super) fn account(&self) -> &Account {
+        &self.container.account
+    }
+
+    /// Sends a request and returns `rows` with its result.
     ///
     /// # Errors
     /// When the guest has ended or must end. The session must then be dropped, and so it must if this is cancelled.
-    pub(super) async fn exchange(&mut self, request: &Request) -> io::Result<Result<Table, Failure>> {
+    pub(super) async fn exchange(
+        &mut self,
+        request: &Request,
+        rows: Rows,
+    ) -> io::Result<Result<Rows, Failure>> {
         if !self.state.is_in_transaction
             && let Some(database) = &self.database
             && lock::exclusive_range(database, TURN_BYTE).await.is_err()
         {
             return Ok(Err(Failure::Other("database is locked".to_owned())));
         }
-        let response = tokio::select! {
-            biased;
-            response = round_trip(&self.requests, &self.responses, request, self.limit) => response?,
-            ended = &mut self.guest => {
-                let cause = ended.err().map(|error| error.root_cause().to_string()).unwrap_or_default();
-                return Err(io::Error::other(format!("SQLite has ended: {cause}")));
-            }
-        };
-        self.state = response.state;
+        let began = Instant::now();
+        let waited = time_waited();
+        let (end, rows) = self.engine.exchange(&self.container, request, rows).await?;
+        self.state = end.state;
+        let took = began.elapsed().saturating_sub(time_waited().saturating_sub(waited));
+        if let Request::Execute { statement, .. } = request
+            && took >= SLOW_STATEMENT
+        {
+            self.report_slow(statement, took).await;
+        }
         if !self.state.is_in_transaction
             && let Some(database) = &self.database
         {
             database.run_briefly(|file| lock::try_set(file, Lock::Unlocked, TURN_BYTE)).await?;
         }
-        Ok(response.result)
+        Ok(end.columns.map(|columns| rows.with_columns(columns)))
     }
-}
 
-async fn round_trip(
-    requests: &Pipe,
-    responses: &Pipe,
-    request: &Request,
-    limit: usize,
-) -> io::Result<Response> {
-    let message = postcard::to_stdvec(request).map_err(io::Error::other)?;
-    let prefix = u32::try_from(message.len()).map_err(io::Error::other)?.to_le_bytes();
-    requests.write(prefix.to_vec().into()).await;
-    requests.write(message.into()).await;
-    let length = read(responses, 4).await?.try_into().map_or(0, u32::from_le_bytes) as usize;
-    // The decoded values take many times the bytes of the smallest ones.
-    if length > limit / 8 {
-        return Err(io::Error::other(format!("the statement's result is larger than {} bytes", limit / 8)));
+    /// Logs and counts a slow statement. Its parameters stay out of the log, because they may be secret.
+    async fn report_slow(&mut self, statement: &str, took: Duration) {
+        // The statement has run, so its caller hears of no failure here.
+        let plan = self.explain(statement).await.unwrap_or_default();
+        let shown = |text: &str| text.chars().take(MAX_LOGGED).collect::<String>();
+        self.container.log.line(&format!(
+            "warning: a statement on the database {} took {:.1} s: {:?}; its plan: {:?}",
+            self.name,
+            took.as_secs_f64(),
+            shown(statement),
+            shown(&plan)
+        ));
+        self.host.slow_statements.fetch_add(1, Relaxed);
     }
-    postcard::from_bytes(&read(responses, length).await?).map_err(io::Error::other)
-}
 
-async fn read(pipe: &Pipe, length: usize) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(length);
-    while bytes.len() < length {
-        bytes.extend_from_slice(&pipe.next(length - bytes.len()).await.ok_or(ErrorKind::UnexpectedEof)?);
+    async fn explain(&mut self, statement: &str) -> io::Result<String> {
+        let request = Request::Explain { statement: statement.to_owned() };
+        let (_, mut plan) = self.engine.exchange(&self.container, &request, Rows::new(u64::MAX)).await?;
+        let steps = plan.next().await?.into_iter().flatten().filter_map(|step| match step {
+            Value::Text(detail) => Some(detail),
+            _ => None,
+        });
+        Ok(steps.collect::<Vec<_>>().join("; "))
     }
-    Ok(bytes)
+
+    /// Ends the connection. Its instance is kept for the next one if it holds no lock.
+    pub(super) fn close(self) {
+        let is_unlocked = |file: &Arc<Handle>| {
+            file.is_local() && lock::is_free(file, Lock::Exclusive, SQLITE_BYTES).unwrap_or(false)
+        };
+        let account = &self.container.account;
+        let is_cheap = self.state.memory_bytes <= MAX_KEPT_BYTES && account.used() <= account.limit() / 2;
+        if is_cheap
+            && !self.state.is_in_transaction
+            && !self.engine.has_failed
+            && self.database.as_ref().is_some_and(is_unlocked)
+        {
+            self.host.idle_sqlite.add(Box::new(self.engine), &self.container);
+        }
+    }
 }
