@@ -43,8 +43,8 @@ pub fn run(call: &str, count: usize, size: usize, place: &str) -> Outcome {
             let mut file = File::create(format!("{path}.new"))?;
             file.write_all(&bytes)?;
             file.sync_data()?;
-            fs::rename(format!("{path}.new"), &path)?;
-            File::open(place)?.sync_all()
+            // wasmtime cannot sync the directory too.
+            fs::rename(format!("{path}.new"), &path)
         }),
         "load" | "stat" => {
             fs::write(&path, &bytes)?;

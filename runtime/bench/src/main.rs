@@ -5,20 +5,19 @@
 
 mod api;
 mod application;
+mod calls;
 mod cpu;
 mod density;
 mod disk;
 mod exec;
 mod faults;
 mod flash;
-mod handlers;
 mod http_load;
 mod idle;
 mod inside;
 mod link;
 mod linux;
 mod log_flood;
-mod messages;
 mod network;
 mod node;
 mod pod_start;
@@ -99,6 +98,9 @@ struct Args {
     /// the module's directory at /work; repeatable
     #[arg(long)]
     program: Vec<programs::Program>,
+    /// Only the calls whose rows contain this text; repeatable
+    #[arg(long)]
+    call: Vec<String>,
     /// The etcd to compare with
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
@@ -154,10 +156,9 @@ enum Section {
     /// Operations inside running pods: commands, files, logs and probes; and the size of the toolbox
     Inside,
     Http,
-    /// HTTP handlers beside `wasmtime serve`; needs wasmtime and wrk
-    Handlers,
-    /// A handler for messages; needs Mosquitto and its clients
-    Messages,
+    /// Each thing that a guest or a user calls, beside its peer, the worst first; needs wasmtime, wrk, curl, HAProxy, Mosquitto
+    /// with its clients, a C compiler and SQLite's headers
+    Calls,
     /// Programs, their compilation and CPU limits beside wasmtime; needs wasmtime and --program
     Wasmtime,
     /// Shares of a busy core, and the cost of containers at their CPU limit; run it with `taskset -c 0`
@@ -245,10 +246,10 @@ async fn run(section: Section, args: &Args) -> Result<(), BenchError> {
         Section::Exec => exec::run(&args.sampan).await,
         Section::Inside => inside::run(&args.sampan, args.idle_seconds).await,
         Section::Http => http_load::run(&args.sampan).await,
-        Section::Handlers => {
-            handlers::run(&args.sampan, &args.wasmtime, args.rounds, args.load_seconds).await
+        Section::Calls => {
+            calls::run(calls::Options { sampan: &args.sampan, wasmtime: &args.wasmtime, only: &args.call })
+                .await
         }
-        Section::Messages => messages::run(&args.sampan, args.rounds).await,
         Section::Wasmtime => programs::run(&args.sampan, &args.wasmtime, &args.program, args.rounds).await,
         Section::Linux => {
             let wasm_pods = args.density.first().copied().unwrap_or(0);

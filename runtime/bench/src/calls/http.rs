@@ -1,0 +1,263 @@
+//! HTTP handlers beside `wasmtime serve`, the Ingress beside a direct request, the proxy beside HAProxy, and outgoing requests.
+
+use std::net::SocketAddr;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use tokio::process::Command;
+
+use super::{Bench, draw, per_call};
+use crate::http_load::wait_for_address;
+use crate::node::{BenchError, create_pod};
+use crate::report::median;
+use crate::{process, wrk};
+
+const HELLO: &[u8] = include_bytes!("../../../../modules/dist/hello-http.wasm");
+const TEXT_HANDLER: &str = include_str!("../../../wasm/tests/all/text/handler.wat");
+/// How many requests a pod's instance serves if it is reused.
+const MAX_REUSE: usize = 1000;
+/// How many seconds each server is loaded, in turns with its peer.
+const ROUNDS: usize = 3;
+/// A script that sends requests one after the other, or at once.
+const CLIENT: &str = r#"export async function http(request) {
+  const [, how, count, to] = new URL(request.url).pathname.split("/");
+  const call = async () => (await fetch(`http://${to}/healthz`)).text();
+  if (how === "burst") await Promise.all(Array.from({ length: Number(count) }, call));
+  else for (let done = 0; done < Number(count); done++) await call();
+  return new Response("done");
+}"#;
+
+struct Case {
+    what: &'static str,
+    module: &'static str,
+    path: &'static str,
+    /// How many requests an instance serves.
+    uses: usize,
+    aim: &'static str,
+    /// Whether it is also sent through the Ingress.
+    has_ingress: bool,
+}
+
+const REUSED: Case = Case {
+    what: "a small request",
+    module: "hello",
+    path: "/healthz",
+    uses: MAX_REUSE,
+    aim: "0.7",
+    has_ingress: true,
+};
+const CASES: [Case; 4] = [
+    REUSED,
+    Case { what: "a request with a new instance", uses: 1, aim: "0.4", has_ingress: false, ..REUSED },
+    Case {
+        what: "a request that lists and reads files",
+        path: "/",
+        aim: "0.5",
+        has_ingress: false,
+        ..REUSED
+    },
+    Case { what: "a streamed response of about 1 MiB", module: "writes", aim: "0.5", ..REUSED },
+];
+
+/// A process, and a URL that it serves.
+type Server<'a> = (u32, &'a str);
+
+pub(super) async fn handlers(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    prepare(bench)?;
+    for (number, case) in CASES.iter().enumerate() {
+        let [direct, through_ingress, through_proxy] =
+            ["/ wasmtime serve", "through the Ingress / direct", "through the proxy / HAProxy"]
+                .map(|way| format!("{} {way}", case.what));
+        let name = format!("case-{number}");
+        let pod = format!("http://{}{}", case.start_pod(bench, &name).await?, case.path);
+        let node = bench.node.id();
+        let address = SocketAddr::new(own_address(bench).await?, process::free_address()?.port());
+        let peer = process::listening(&mut case.serve_command(bench, address), address).await?;
+        if bench.wants(&direct) {
+            let peer_url = format!("http://{address}{}", case.path);
+            compare(bench, direct, (node, &pod), (peer.id().unwrap_or(0), &peer_url), case.aim)?;
+        }
+        if case.has_ingress && bench.wants(&through_ingress) {
+            let url = expose(bench, &name, case.path).await?;
+            compare(bench, through_ingress, (node, &url), (node, &pod), "1.3")?;
+        }
+        if case.has_ingress && bench.wants(&through_proxy) {
+            beside_haproxy(bench, through_proxy, &name, address, case.path).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Requests to one server, after bursts to others have filled the pool of connections, and before.
+pub(super) async fn outgoing(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    let what = "an outgoing request after bursts / before them";
+    if !bench.wants(what) {
+        return Ok(());
+    }
+    let mut servers = Vec::new();
+    for number in 0..4 {
+        servers
+            .push(bench.start_pod(&format!("server-{number}"), json!({"image": "sampan/hello-http"})).await?);
+    }
+    std::fs::create_dir_all(bench.path("shared/scripts"))?;
+    std::fs::write(bench.path("shared/scripts/main.js"), CLIENT)?;
+    let container =
+        json!({"image": "sampan/js", "ports": [{"containerPort": 8080}], "args": ["/data/scripts/main.js"]});
+    let client = bench.start_pod("client", container).await?;
+    await_response(&format!("http://{client}/row/0/none")).await?;
+    let send = |how: &str, count: usize, to: &SocketAddr| get(&format!("http://{client}/{how}/{count}/{to}"));
+    let in_a_row = async |to| per_call(async |count| bench.node_cpu(|| send("row", count, to))).await;
+    let [first, second, others @ ..] = servers.as_slice() else { return Ok(()) };
+    let before = in_a_row(first).await?;
+    others.iter().try_for_each(|other| send("burst", 8, other))?;
+    let after = in_a_row(second).await?;
+    bench.add(what.to_owned(), after, before, "1.1");
+    Ok(())
+}
+
+/// Creates the modules, their images, and the directories that they read.
+fn prepare(bench: &Bench<'_>) -> Result<(), BenchError> {
+    let handle = format!("(call $zeros (local.get $in) (local.get $out) (i32.const {}))", draw(200..300));
+    let writes = wat::parse_str(TEXT_HANDLER.replace("HANDLE", &handle));
+    let writes = writes.map_err(|error| BenchError::Failed(error.to_string()))?;
+    for (name, module) in [("hello", HELLO), ("writes", writes.as_slice())] {
+        let file = bench.work.join(format!("{name}.wasm"));
+        std::fs::write(&file, module)?;
+        process::import_image(
+            bench.options.sampan,
+            &bench.work.join("data"),
+            &format!("bench/{name}"),
+            &file,
+        )?;
+    }
+    std::fs::create_dir(bench.path("config"))?;
+    Ok(std::fs::write(bench.path("config/greeting"), "Ahoy")?)
+}
+
+/// Adds the row of two servers' CPU times for a request.
+fn compare(
+    bench: &mut Bench<'_>,
+    what: String,
+    own: Server<'_>,
+    peer: Server<'_>,
+    aim: &'static str,
+) -> Result<(), BenchError> {
+    let load = |(server, url): Server<'_>| -> Result<f64, BenchError> {
+        let before = process::cpu(server)?;
+        let begun = Instant::now();
+        let rate = wrk::rate(&[], 1, &[url])?;
+        Ok((process::cpu(server)? - before).div_duration_f64(begun.elapsed()) / rate)
+    };
+    let rounds =
+        (0..=ROUNDS).map(|_| Ok((load(own)?, load(peer)?))).collect::<Result<Vec<_>, BenchError>>()?;
+    // The first round warms both servers up.
+    let rounds = rounds.iter().skip(1);
+    bench.add(what, median(rounds.clone().map(|(own, _)| *own)), median(rounds.map(|(_, peer)| *peer)), aim);
+    Ok(())
+}
+
+/// Gives a pod a Service and an Ingress, and returns the URL there.
+async fn expose(bench: &Bench<'_>, name: &str, path: &str) -> Result<String, BenchError> {
+    let service =
+        json!({"metadata": {"name": name}, "spec": {"selector": {"case": name}, "ports": [{"port": 8080}]}});
+    bench.create("/api/v1", "services", &service).await?;
+    let ingresses =
+        kube::Api::<k8s_openapi::api::networking::v1::Ingress>::default_namespaced(bench.client.clone());
+    ingresses.delete_collection(&Default::default(), &Default::default()).await?;
+    let backend = json!({"service": {"name": name, "port": {"number": 8080}}});
+    let ingress = json!({"metadata": {"name": name}, "spec": {"defaultBackend": backend}});
+    bench.create("/apis/networking.k8s.io/v1", "ingresses", &ingress).await?;
+    // The previous case's route answers until the node has heard of this one.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let url = format!("http://{}:{}{path}", own_address(bench).await?, bench.ingress_port);
+    await_response(&url).await?;
+    Ok(url)
+}
+
+/// Compares a Service whose endpoint is a server of the machine with HAProxy in front of that server.
+async fn beside_haproxy(
+    bench: &mut Bench<'_>,
+    what: String,
+    name: &str,
+    backend: SocketAddr,
+    path: &str,
+) -> Result<(), BenchError> {
+    let name = format!("{name}-outside");
+    let service = json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 8080}]}});
+    let service = bench.create("/api/v1", "services", &service).await?;
+    let slice = json!({
+        "metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
+        "addressType": "IPv4",
+        "ports": [{"name": "", "port": backend.port()}],
+        "endpoints": [{"addresses": [backend.ip()]}],
+    });
+    bench.create("/apis/discovery.k8s.io/v1", "endpointslices", &slice).await?;
+    let address = service.pointer("/spec/clusterIP").and_then(|address| address.as_str()).unwrap_or_default();
+    let url = format!("http://{address}:8080{path}");
+    await_response(&url).await?;
+
+    let front = process::free_address()?;
+    let timeouts = "timeout connect 5s\n timeout client 1m\n timeout server 1m";
+    let settings = format!(
+        "global\n maxconn 100\nlisten bench\n mode tcp\n {timeouts}\n bind {front}\n server one {backend}\n"
+    );
+    std::fs::write(bench.path("haproxy.cfg"), settings)?;
+    let haproxy =
+        process::listening(Command::new("haproxy").args(["-db", "-f", &bench.path("haproxy.cfg")]), front)
+            .await?;
+    let node = bench.node.id();
+    compare(bench, what, (node, &url), (haproxy.id().unwrap_or(0), &format!("http://{front}{path}")), "—")
+}
+
+/// The node's own address.
+async fn own_address(bench: &Bench<'_>) -> Result<std::net::IpAddr, BenchError> {
+    let node = kube::Api::<k8s_openapi::api::core::v1::Node>::all(bench.client.clone()).get("bench").await?;
+    let addresses = node.status.and_then(|status| status.addresses).unwrap_or_default();
+    let address = addresses.iter().find_map(|address| address.address.parse().ok());
+    address.ok_or_else(|| BenchError::Failed("the node has no address".to_owned()))
+}
+
+fn get(url: &str) -> Result<(), BenchError> {
+    process::run(
+        "curl",
+        &["--silent", "--show-error", "--fail", "--noproxy", "*", "--output", "/dev/null", url],
+    )
+    .map(drop)
+}
+
+pub(super) async fn await_response(url: &str) -> Result<(), BenchError> {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while get(url).is_err() && Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    get(url)
+}
+
+impl Case {
+    async fn start_pod(&self, bench: &Bench<'_>, name: &str) -> Result<SocketAddr, BenchError> {
+        let volume = json!({"name": "config", "hostPath": {"path": bench.path("config")}});
+        let mount = json!({"name": "config", "mountPath": "/etc/config", "readOnly": true});
+        let container = json!({"name": "c", "image": format!("bench/{}", self.module), "imagePullPolicy": "Never",
+            "volumeMounts": [mount]});
+        let annotations = json!({"sampan.dev/reuse-instances": (self.uses > 1).to_string()});
+        let pod = json!({
+            "metadata": {"name": name, "labels": {"case": name}, "annotations": annotations},
+            "spec": {"terminationGracePeriodSeconds": 0, "containers": [container], "volumes": [volume]},
+        });
+        create_pod(&bench.pods(), pod).await?;
+        wait_for_address(&bench.pods(), name).await
+    }
+
+    fn serve_command(&self, bench: &Bench<'_>, address: SocketAddr) -> Command {
+        let mut command = Command::new(bench.options.wasmtime);
+        command
+            .args(["serve", "-Scli", "-Ccache=n", "--addr", &address.to_string()])
+            .args(["--max-instance-reuse-count", &self.uses.to_string()])
+            // wasmtime opens its directories for each instance, so it gets them only where the handler uses them.
+            .args((self.path == "/").then(|| format!("--dir={}::/etc/config", bench.path("config"))))
+            .arg(bench.path(&format!("{}.wasm", self.module)))
+            .stderr(Stdio::null());
+        command
+    }
+}
