@@ -6,11 +6,11 @@ work=$(mktemp -d)
 trap 'rm -r "$work"' EXIT
 mkdir -p "$work/wit/deps"
 cp ../wit/wasi/*.wit "$work/wit/deps/"
-for package in cli messaging spin; do cp "../../../../sdk/wit/deps/$package.wit" "$work/wit/deps/"; done
+for package in cli messaging spin sqlite; do cp "../../../../sdk/wit/deps/$package.wit" "$work/wit/deps/"; done
 
 # section ITEMS: prints what an empty module with HTTP, SQLite and these items of a world has after its header of eight bytes.
 section() {
-  common="import wasi:http/outgoing-handler@0.2.12; import fermyon:spin/sqlite@2.0.0;"
+  common="import wasi:http/outgoing-handler@0.2.12; import sampan:sqlite/streaming@0.1.0;"
   echo "package local:app; world app { $common $1 }" >"$work/wit/world.wit"
   printf '\000asm\001\000\000\000' >"$work/empty.wasm"
   jco embed "$work/empty.wasm" --wit "$work/wit" -o "$work/typed.wasm" >&2

@@ -27,6 +27,9 @@ export function process(note) {
   } catch (error) {
     if (!error.message.includes("no such table")) throw error;
   }
+  let last;
+  for (last of database.iterate("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 40000) SELECT i FROM n"));
+  if (last.i !== 40000) throw new Error("a large result lacks rows");
   database.close();
   return relay(upstream, body);
 }

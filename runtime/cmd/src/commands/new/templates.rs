@@ -47,12 +47,13 @@ const COMMON: [File; 3] = [
     (".gitignore", text!("gitignore.txt")),
     ("sampan.yaml", text!("sampan.yaml")),
 ];
-const INTERFACES: [File; 5] = [
+const INTERFACES: [File; 6] = [
     ("wit/world.wit", text!("wit/world.wit")),
     ("wit/deps/config.wit", interface!("config.wit")),
     ("wit/deps/keyvalue.wit", interface!("keyvalue.wit")),
     ("wit/deps/logging.wit", interface!("logging.wit")),
     ("wit/deps/spin.wit", interface!("spin.wit")),
+    ("wit/deps/sqlite.wit", interface!("sqlite.wit")),
 ];
 const HTTP_INTERFACES: [File; 3] = [
     ("wit/deps/http.wit", text!("wit/wasi/http.wit")),

@@ -1,4 +1,4 @@
-// SQLite databases of the node, by way of fermyon:spin/sqlite.
+// SQLite databases of the node, by way of fermyon:spin/sqlite and sampan:sqlite.
 #pragma once
 #include <stddef.h>
 #include <stdint.h>
@@ -36,7 +36,7 @@ struct database {
     uint32_t handle;
 };
 
-// These two return NULL, or the text of an error, which is valid until the next call.
+// These three return NULL, or the text of an error, which is valid until the next call.
 
 // Opens the file LABEL.db in /var/lib/sqlite.
 const char *database_open(const char *label, struct database *database);
@@ -44,6 +44,10 @@ const char *database_open(const char *label, struct database *database);
 // Runs one statement with values for its `?`. Unless `result` is NULL, it gets the rows, which the caller frees.
 const char *database_execute(struct database database, const char *statement, const struct sql_value *parameters,
                              size_t count, struct sql_result *result);
+
+// The same for a result of any size. `each` gets one part of its rows after the other, and must copy what it keeps.
+const char *database_iterate(struct database database, const char *statement, const struct sql_value *parameters,
+                             size_t count, void (*each)(const struct sql_result *part, void *context), void *context);
 
 void database_free_result(struct sql_result *result);
 

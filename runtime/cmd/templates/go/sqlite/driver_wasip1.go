@@ -44,8 +44,11 @@ func (c *connection) Close() error {
 }
 
 func (c *connection) run(query string) error {
-	_, err := execute(c.handle, query, nil)
-	return err
+	result, err := execute(c.handle, query, nil)
+	if err != nil {
+		return err
+	}
+	return result.Close()
 }
 
 type statement struct {
@@ -63,9 +66,11 @@ func (s statement) Query(arguments []driver.Value) (driver.Rows, error) {
 }
 
 func (s statement) Exec(arguments []driver.Value) (driver.Result, error) {
-	if _, err := s.Query(arguments); err != nil {
+	unread, err := s.Query(arguments)
+	if err != nil {
 		return nil, err
 	}
+	defer unread.Close()
 	counts, err := execute(s.connection.handle, "SELECT last_insert_rowid(), changes()", nil)
 	if err != nil {
 		return nil, err
@@ -81,12 +86,27 @@ func (r result) RowsAffected() (int64, error) { return r.changes, nil }
 type rows struct {
 	columns   []string
 	remaining [][]driver.Value
+	// The cursor has the rows after those.
+	hasCursor bool
+	cursor    uint32
 }
 
 func (r *rows) Columns() []string { return r.columns }
-func (r *rows) Close() error      { return nil }
 
-func (r *rows) Next(row []driver.Value) error {
+func (r *rows) Close() error {
+	if r.hasCursor {
+		hostCloseCursor(r.cursor)
+		r.hasCursor = false
+	}
+	return nil
+}
+
+func (r *rows) Next(row []driver.Value) (err error) {
+	if len(r.remaining) == 0 && r.hasCursor {
+		if r.remaining, err = nextRows(r.cursor); err != nil {
+			return err
+		}
+	}
 	if len(r.remaining) == 0 {
 		return io.EOF
 	}

@@ -1,4 +1,4 @@
-// The calls of fermyon:spin/sqlite.
+// The calls of fermyon:spin/sqlite and sampan:sqlite.
 
 package sqlite
 
@@ -19,8 +19,14 @@ import (
 //go:wasmimport fermyon:spin/sqlite@2.0.0 [static]connection.open
 func hostOpen(label string, result unsafe.Pointer)
 
-//go:wasmimport fermyon:spin/sqlite@2.0.0 [method]connection.execute
-func hostExecute(self uint32, statement string, parameters unsafe.Pointer, count uint32, result unsafe.Pointer)
+//go:wasmimport sampan:sqlite/streaming@0.1.0 query
+func hostQuery(connection uint32, statement string, parameters unsafe.Pointer, count uint32, maxBytes uint64, result unsafe.Pointer)
+
+//go:wasmimport sampan:sqlite/streaming@0.1.0 [method]cursor.next
+func hostNext(self uint32, result unsafe.Pointer)
+
+//go:wasmimport sampan:sqlite/streaming@0.1.0 [resource-drop]cursor
+func hostCloseCursor(self uint32)
 
 //go:wasmimport fermyon:spin/sqlite@2.0.0 [resource-drop]connection
 func hostClose(self uint32)
@@ -65,24 +71,41 @@ func execute(handle uint32, statement string, arguments []driver.Value) (result 
 	}
 	abi.WithArena(func() {
 		var r abi.Result
-		hostExecute(handle, statement, unsafe.Pointer(unsafe.SliceData(parameters)), uint32(len(parameters)), r.Pointer())
+		hostQuery(handle, statement, unsafe.Pointer(unsafe.SliceData(parameters)), uint32(len(parameters)), math.MaxUint64, r.Pointer())
 		if r.Tag(0) != 0 {
 			err = toError(&r)
 			return
 		}
-		result = &rows{}
+		result = &rows{remaining: toRows(r.List(12)), hasCursor: r.Tag(20) != 0, cursor: r.Word(24)}
 		for _, name := range abi.Elements[abi.List](r.List(4)) {
 			result.columns = append(result.columns, name.String())
 		}
-		for _, list := range abi.Elements[abi.List](r.List(12)) {
-			var row []driver.Value
-			for _, cell := range abi.Elements[value](list) {
-				row = append(row, fromValue(cell))
-			}
-			result.remaining = append(result.remaining, row)
-		}
 	})
 	return result, err
+}
+
+// nextRows returns no rows at the end of the result.
+func nextRows(cursor uint32) (page [][]driver.Value, err error) {
+	abi.WithArena(func() {
+		var r abi.Result
+		if hostNext(cursor, r.Pointer()); r.Tag(0) != 0 {
+			err = toError(&r)
+			return
+		}
+		page = toRows(r.List(4))
+	})
+	return page, err
+}
+
+func toRows(lists abi.List) (page [][]driver.Value) {
+	for _, list := range abi.Elements[abi.List](lists) {
+		var row []driver.Value
+		for _, cell := range abi.Elements[value](list) {
+			row = append(row, fromValue(cell))
+		}
+		page = append(page, row)
+	}
+	return page
 }
 
 // toValue also returns the bytes to which the value refers.

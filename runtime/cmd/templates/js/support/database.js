@@ -1,5 +1,8 @@
 // SQLite databases of the node.
 import { Connection } from "fermyon:spin/sqlite@2.0.0";
+import { query } from "sampan:sqlite/streaming@0.1.0";
+
+const NO_LIMIT = 2n ** 64n - 1n;
 
 export class Database {
   #connection;
@@ -13,13 +16,37 @@ export class Database {
   execute(statement, ...parameters) {
     const values = parameters.map(toValue);
     const { columns, rows } = checked(() => this.#connection.execute(statement, values));
-    return rows.map((row) => Object.fromEntries(columns.map((column, at) => [column, fromValue(row.values[at])])));
+    return rows.map((row) => toObject(columns, row));
+  }
+
+  // The same for a result of any size, whose rows are read one after the other.
+  iterate(statement, ...parameters) {
+    const values = parameters.map(toValue);
+    return readRows(...checked(() => query(this.#connection, statement, values, NO_LIMIT)));
   }
 
   // Rolls back an open transaction. The end of the request, message or job does that too.
   close() {
-    this.#connection[Symbol.dispose ?? Symbol.for("dispose")]();
+    dispose(this.#connection);
   }
+}
+
+function* readRows({ columns, rows }, cursor) {
+  try {
+    for (; rows.length > 0; rows = cursor ? checked(() => cursor.next()) : []) {
+      for (const row of rows) yield toObject(columns, row);
+    }
+  } finally {
+    if (cursor) dispose(cursor);
+  }
+}
+
+function toObject(columns, row) {
+  return Object.fromEntries(columns.map((column, at) => [column, fromValue(row.values[at])]));
+}
+
+function dispose(resource) {
+  resource[Symbol.dispose ?? Symbol.for("dispose")]();
 }
 
 function checked(call) {

@@ -9,6 +9,10 @@
 #include "support/database.h"
 #include "utstring.h"
 
+static void count_rows(const struct sql_result *part, void *total) {
+    *(size_t *)total += part->row_count;
+}
+
 const char *notes_relay(const char *url, const char *note, size_t length, struct fetch_response *response) {
     const char *headers[] = {"X-Note", "yes", NULL};
     const char *error = fetch(&(struct fetch_request){url, "POST", headers, note, length, 60}, response);
@@ -35,6 +39,9 @@ struct fetch_response notes_process(const char *note, size_t length) {
     assert(!database_execute(database, "INSERT INTO notes VALUES (?, ?, ?, ?, ?)", values, 5, NULL));
     assert(!database_execute(database, "SELECT * FROM notes WHERE rowid = last_insert_rowid()", NULL, 0, &result));
     assert(strstr(database_execute(database, "SELECT * FROM missing", NULL, 0, NULL), "no such table"));
+    size_t rows = 0;
+    const char *many = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 40000) SELECT i FROM n";
+    assert(!database_iterate(database, many, NULL, 0, count_rows, &rows) && rows == 40000);
     database_close(database);
     struct sql_value *row = result.rows[0].values;
     assert(result.row_count == 1 && !strcmp(result.columns[4].name, "absent") && !strcmp(row[1].bytes, "note 1"));

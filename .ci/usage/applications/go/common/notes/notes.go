@@ -53,6 +53,13 @@ func Process(note []byte) []byte {
 	if title != id || size != int64(-1<<40) || weight != 0.5 || absent != nil {
 		panic("wrong row")
 	}
+	last := 0
+	for many := Must(db.Query("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 40000) SELECT i FROM n")); many.Next(); {
+		Must(0, many.Scan(&last))
+	}
+	if last != 40000 {
+		panic("a large result lacks rows")
+	}
 	if _, err := db.Query("SELECT * FROM missing"); !strings.Contains(fmt.Sprint(err), "no such table") {
 		panic("a missing table is no error")
 	}
