@@ -94,9 +94,11 @@ conda_programs() {
   fi
   for program; do command -v "$program" >/dev/null || return 1; done
 }
+has_node() { command -v npm >/dev/null && node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)'; }
 install_node() {
-  conda_programs node npm && node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' && return
-  echo "missing: Node.js 20 or later (Debian 12 has 18: install micromamba, or Node.js itself)" >&2
+  has_node && return
+  conda_programs node && has_node && return
+  echo "missing: Node.js 26 or later (Debian 12 has 18: install micromamba, or Node.js itself)" >&2
   exit 1
 }
 # A container runtime, a registry, and the programs that the tests' Linux images are made of.

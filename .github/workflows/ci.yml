@@ -29,6 +29,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/rust
       - uses: ./.github/actions/debian
+      - uses: ./.github/actions/micromamba
       # The checks are written for the packages of Debian 12. A minimal system also shows when they need one that they do not install.
       - run: .ci/setup/bare-debian /var/tmp/debian user .ci/run
 

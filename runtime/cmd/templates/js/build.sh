@@ -1,6 +1,6 @@
 #!/bin/sh
 set -e
-command -v npm >/dev/null || { echo "npm was not found: install Node.js 20.19, or 22.12 or later, from https://nodejs.org" >&2; exit 1; }
+command -v npm >/dev/null || { echo "npm was not found: install Node.js 26 or later from https://nodejs.org" >&2; exit 1; }
 # npm writes package-lock.json each time, which would look like a change of the project.
 if ! cksum package*.json | cmp -s - node_modules/.installed; then
   lock=$(mktemp)
