@@ -60,10 +60,7 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/rust
       - uses: ./.github/actions/debian
-      - name: Install micromamba with the runner's conda
-        env:
-          PACKAGE: micromamba[version=2.9.0,sha256=8761c382127e6363bd9e0a2451aa3ef90d071a79133f736e2f759a3bf13040dd]
-        run: |
-          "$CONDA/bin/conda" create -qy -p "$RUNNER_TEMP/micromamba" --override-channels -c conda-forge --no-deps "$PACKAGE"
-          echo "$RUNNER_TEMP/micromamba/bin" >>"$GITHUB_PATH"
+      - uses: ./.github/actions/micromamba
+      - name: Add the standard libraries of the release's targets
+        run: awk '!/^#/ { print $1 }' tools/dist/targets | xargs rustup target add
       - run: .ci/setup/bare-debian /var/tmp/debian user .ci/deep "$PART"

@@ -2,7 +2,7 @@
 # shellcheck shell=bash disable=SC2034
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-# The private toolchain: cargo-zigbuild and Zig in python/ and python-macos/, and in rust/ the compiler for targets that the user's Rust lacks.
+# The private toolchain: cargo-zigbuild and Zig in python/ and python-macos/, and qemu-user in qemu/.
 cross=${SAMPAN_CROSS_TOOLCHAIN:-${XDG_CACHE_HOME:-$HOME/.cache}/sampan-ci/cross}
 
 fail() { echo "error: $*" >&2; exit 1; }
