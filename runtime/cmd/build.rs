@@ -6,6 +6,9 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
+// These are dependencies only for their features; see Cargo.toml.
+use {indexmap as _, semver as _, serde as _};
+
 fn main() -> Result<(), Box<dyn Error>> {
     // Upgrades and scripts read the version as the first word.
     let (version, commit) = (env::var("CARGO_PKG_VERSION")?, commit());

@@ -6,7 +6,7 @@
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use chacha20poly1305::aead::stream::{DecryptorBE32, EncryptorBE32};
+use aead_stream::{DecryptorBE32, EncryptorBE32};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305};
 use sampan_util::file::{self, AtomicFile, Durability, Mode};
 use sampan_util::{bounded, kept};

@@ -14,7 +14,7 @@ pub struct Encoder<W>(pub W);
 
 impl<W: Write> Sink for Encoder<W> {
     fn accept(&mut self, record: &Record<'_>) -> io::Result<()> {
-        let payload = postcard::to_extend(record, Vec::new()).map_err(io::Error::other)?;
+        let payload = postcard::to_vec(record).map_err(io::Error::other)?;
         self.0.write_all(&frame::header(RECORD, payload.len())?)?;
         self.0.write_all(&payload)
     }

@@ -148,14 +148,15 @@ impl Command {
     }
 
     /// The stored form.
-    pub fn to_bytes(&self) -> Result<Bytes, postcard::Error> {
-        let room = Vec::with_capacity(self.weight());
-        postcard::to_extend(self, room).map(Bytes::from)
+    pub fn to_bytes(&self) -> std::io::Result<Bytes> {
+        let mut bytes = Vec::with_capacity(self.weight());
+        postcard::to_extend(self, &mut bytes).map_err(std::io::Error::other)?;
+        Ok(bytes.into())
     }
 
     /// Reads the stored form.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, postcard::Error> {
-        postcard::from_bytes(bytes)
+    pub fn from_bytes(bytes: &[u8]) -> std::io::Result<Self> {
+        postcard::from_bytes(bytes).map_err(std::io::Error::other)
     }
 
     /// About how much memory it takes, and at least how much of the log.

@@ -50,7 +50,7 @@ impl Change {
 
     /// Records and log lines repeat their IDs and timestamps, and shrink to a half.
     fn encode(&self) -> io::Result<Bytes> {
-        let plain = postcard::to_stdvec(self).map_err(io::Error::other)?;
+        let plain = postcard::to_vec(self).map_err(io::Error::other)?;
         if plain.len() > MAX_CHANGE_BYTES {
             return Err(io::ErrorKind::FileTooLarge.into());
         }

@@ -93,7 +93,7 @@ impl Head {
     }
 
     pub(crate) fn to_bytes(self) -> Result<Vec<u8>, StorageError> {
-        postcard::to_allocvec(&self).map_err(|error| damaged(self.pos, &error))
+        postcard::to_vec(&self).map_err(|error| damaged(self.pos, &error))
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, StorageError> {
@@ -157,7 +157,7 @@ impl Record {
         };
         let mut out = Vec::with_capacity(CRC + self.key.len() + self.value.len() + 32);
         out.extend_from_slice(&[0; CRC]);
-        let mut out = postcard::to_io(&stored, out).map_err(|error| damaged(self.pos, &error))?;
+        postcard::to_extend(&stored, &mut out).map_err(|error| damaged(self.pos, &error))?;
         if let Some((head, content)) = out.split_at_mut_checked(CRC) {
             head.copy_from_slice(&checksum(self.pos, content).to_le_bytes());
         }
@@ -237,7 +237,7 @@ mod tests {
         let table =
             [(Kind::Put, vec![0]), (Kind::Tombstone, vec![1]), (Kind::Leased(LeaseId(-1)), vec![2, 1])];
         for (kind, bytes) in table {
-            assert_eq!(postcard::to_allocvec(&kind).unwrap(), bytes, "{kind:?}");
+            assert_eq!(postcard::to_vec(&kind).unwrap(), bytes, "{kind:?}");
         }
     }
 

@@ -96,7 +96,7 @@ impl Keyring {
         let mut nonce = [0; NONCE];
         random(&mut nonce)?;
         let sealed = cipher
-            .encrypt(XNonce::from_slice(&nonce), Payload { msg: plain, aad })
+            .encrypt(&XNonce::from(nonce), Payload { msg: plain, aad })
             .map_err(|_| StorageError::Unavailable { why: "failed to encrypt a value".into() })?;
         out.put_u32(id);
         out.put_slice(&nonce);
@@ -117,8 +117,8 @@ impl Keyring {
                 what: format!("a value is sealed with key {id}, which the key file does not hold"),
             });
         };
-        cipher.decrypt(XNonce::from_slice(nonce), Payload { msg: text, aad }).map_err(|_| {
-            StorageError::Corrupt { what: format!("failed to decrypt a value sealed with key {id}") }
+        cipher.decrypt(&XNonce::from(*nonce), Payload { msg: text, aad }).map_err(|_| StorageError::Corrupt {
+            what: format!("failed to decrypt a value sealed with key {id}"),
         })
     }
 
@@ -129,7 +129,7 @@ impl Keyring {
 }
 
 fn cipher(secret: &Secret) -> XChaCha20Poly1305 {
-    XChaCha20Poly1305::new(Key::from_slice(secret))
+    XChaCha20Poly1305::new(<&Key>::from(secret))
 }
 
 fn random(out: &mut [u8]) -> Result<(), StorageError> {

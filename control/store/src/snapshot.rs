@@ -167,7 +167,7 @@ struct Writer {
 
 impl Writer {
     fn frame(&mut self, part: &Part) -> Result<Vec<u8>, StorageError> {
-        let payload = postcard::to_allocvec(part).map_err(|error| invalid_snapshot(&error.to_string()))?;
+        let payload = postcard::to_vec(part).map_err(|error| invalid_snapshot(&error.to_string()))?;
         let len =
             u32::try_from(payload.len()).map_err(|_| invalid_snapshot("a frame is too large"))?.to_le_bytes();
         self.chain = checksum(self.chain, len, &payload);

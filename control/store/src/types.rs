@@ -423,7 +423,7 @@ mod tests {
     fn a_limit_is_decoded_alike_with_32_and_64_bits() {
         for (sent, read) in [(0_u64, 0_u32), (500, 500), (1 << 32, u32::MAX), (u64::MAX, u32::MAX)] {
             let fields = (Bytes::from("k"), None::<Bytes>, None::<Revision>, sent, false, false);
-            let request: RangeRequest = postcard::from_bytes(&postcard::to_stdvec(&fields).unwrap()).unwrap();
+            let request: RangeRequest = postcard::from_bytes(&postcard::to_vec(&fields).unwrap()).unwrap();
             assert_eq!(request, RangeRequest::key("k").limit(read as usize));
         }
     }

@@ -146,7 +146,7 @@ where
             let (channels, running) = channels::serve(connection, Framing::of(agreed.protocol), CHANNELS);
             let mut streams = Streams::default();
             for ((place, kind), channel) in streams.iter_mut().zip(Kind::ALL).zip(channels) {
-                *place = Some(channel).filter(|_| kind.is_wanted(wanted, agreed));
+                *place = kind.is_wanted(wanted, agreed).then_some(channel);
             }
             run(running, async { Ok(streams) }, command, grace, finished).await
         }

@@ -33,7 +33,7 @@ pub enum FrameError {
     Truncated,
     /// The bytes are not such a message.
     #[error("failed to decode a message")]
-    Malformed(#[source] postcard::Error),
+    Malformed(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The stream broke.
     #[error("the stream broke")]
     Io(#[from] io::Error),
@@ -54,7 +54,8 @@ impl From<FrameError> for io::Error {
 /// # Errors
 /// When it is larger than `limit`, or cannot be encoded.
 pub fn encode<T: Serialize + ?Sized>(value: &T, limit: usize) -> Result<Vec<u8>, FrameError> {
-    let mut bytes = postcard::to_extend(value, vec![0; HEADER]).map_err(FrameError::Malformed)?;
+    let mut bytes = vec![0; HEADER];
+    postcard::to_extend(value, &mut bytes).map_err(|error| FrameError::Malformed(error.into()))?;
     let length = bytes.len().saturating_sub(HEADER);
     let too_large = FrameError::TooLarge { length, limit };
     let Ok(header) = u32::try_from(length) else { return Err(too_large) };
@@ -108,7 +109,7 @@ where
     if body.len() < length {
         return Err(FrameError::Truncated);
     }
-    postcard::from_bytes(&body).map(Some).map_err(FrameError::Malformed)
+    postcard::from_bytes(&body).map(Some).map_err(|error| FrameError::Malformed(error.into()))
 }
 
 fn checked_length(header: [u8; HEADER], limit: usize) -> Result<usize, FrameError> {
@@ -155,7 +156,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         let Some(header) = self.buffer.first_chunk::<HEADER>() else { return Ok(None) };
         let length = checked_length(*header, self.limit)?;
         let Some(body) = self.buffer.get(HEADER..HEADER + length) else { return Ok(None) };
-        let message = postcard::from_bytes(body).map_err(FrameError::Malformed)?;
+        let message = postcard::from_bytes(body).map_err(|error| FrameError::Malformed(error.into()))?;
         self.buffer.advance(HEADER + length);
         if self.buffer.is_empty() && length > KEEP {
             self.buffer = BytesMut::new();

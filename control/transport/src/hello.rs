@@ -319,10 +319,10 @@ mod tests {
     #[test]
     fn hellos_with_and_without_the_kind_of_link_are_read_by_both_builds() {
         let old = (ProtocolRange::upto(3), "old".to_owned(), 7_u64);
-        let mut hello: Hello = postcard::from_bytes(&postcard::to_extend(&old, Vec::new()).unwrap()).unwrap();
+        let mut hello: Hello = postcard::from_bytes(&postcard::to_vec(&old).unwrap()).unwrap();
         assert_eq!((hello.time, hello.link), (7, LinkKind::Unmetered));
         hello.link = LinkKind::Metered;
-        let new = postcard::to_extend(&hello, Vec::new()).unwrap();
+        let new = postcard::to_vec(&hello).unwrap();
         assert_eq!(postcard::from_bytes::<Hello>(&new).unwrap(), hello);
         assert_eq!(postcard::from_bytes::<(ProtocolRange, String, u64)>(&new).unwrap(), old);
     }

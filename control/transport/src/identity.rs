@@ -63,7 +63,7 @@ impl FromStr for KeyId {
             return Err(NotAKeyId);
         }
         let mut key = [0; 32];
-        for (byte, pair) in key.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
+        for (byte, pair) in key.iter_mut().zip(text.as_bytes().as_chunks::<2>().0) {
             // A sign would be taken by the number parser.
             if !pair.iter().all(u8::is_ascii_hexdigit) {
                 return Err(NotAKeyId);

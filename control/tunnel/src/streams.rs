@@ -336,8 +336,8 @@ mod tests {
     fn messages_are_on_the_wire_as_they_were() {
         let to = "10.42.1.2:80".parse().unwrap();
         let ask = StreamRequest::Tcp { node: "n".into(), to };
-        assert_eq!(postcard::to_stdvec(&ask).unwrap(), [3, 1, b'n', 0, 10, 42, 1, 2, 80]);
+        assert_eq!(postcard::to_vec(&ask).unwrap(), [3, 1, b'n', 0, 10, 42, 1, 2, 80]);
         let fault = StreamResponse::Failed(StreamError::new(Kind::Refused, "w"));
-        assert_eq!(postcard::to_stdvec(&fault).unwrap(), [1, 2, 1, b'w']);
+        assert_eq!(postcard::to_vec(&fault).unwrap(), [1, 2, 1, b'w']);
     }
 }

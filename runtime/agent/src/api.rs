@@ -76,7 +76,7 @@ impl WatchGuard {
     /// Counts one more watch, if fewer than `most` are open.
     fn count_watch(watches: &Arc<AtomicUsize>, most: usize) -> Option<Self> {
         let more = |count| (count < most).then_some(count + 1);
-        watches.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        watches.try_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(Self(Arc::clone(watches)))
     }
 }

@@ -43,7 +43,6 @@ fn parse(
 }
 
 /// Runs the `sampan` command with this process's arguments; returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     if let Some(code) = run_child_process() {
         return code;

@@ -16,7 +16,6 @@ use sampan_roles::server::store;
 
 /// The `main` of the `sampan` binary. Other programs call [`crate::main`], and are never replaced by an upgrade.
 #[doc(hidden)]
-#[must_use]
 pub fn standalone_main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let data_dir = service_data_dir(&arguments);

@@ -82,7 +82,7 @@ pub type EventStream = Pin<Box<dyn Stream<Item = ContainerEvent> + Send>>;
 /// container and removing a missing one succeed.
 #[async_trait]
 pub trait ContainerRuntime: Send + Sync + 'static {
-    /// Name and version, as in a node's `containerRuntimeVersion`: `wasmtime://48.0.8`.
+    /// Name and version, as in a node's `containerRuntimeVersion`: `wasmtime://52.0.1`.
     fn version(&self) -> String;
 
     /// Creates a pod's sandbox with its log directory and address.

@@ -52,7 +52,7 @@ fn hyphens(component: &[u8]) -> Option<Vec<usize>> {
         match payload {
             Payload::ModuleSection { unchecked_range, .. }
             | Payload::ComponentSection { unchecked_range, .. } => {
-                rest = rest.get(unchecked_range.len()..)?
+                rest = rest.get(usize::try_from(unchecked_range.end - unchecked_range.start).ok()?..)?
             }
             Payload::ComponentImportSection(imports) => {
                 for import in imports {

@@ -73,7 +73,8 @@ fn check_parts(bytes: &[u8]) -> Result<(), Stop> {
 fn check_section(payload: &Payload<'_>, bytes: &[u8]) -> Result<(), Stop> {
     let Some((_, range)) = payload.as_section() else { return Ok(()) };
     // A nested module may claim more bytes than there are.
-    let content = bytes.get(range.clone()).unwrap_or_default();
+    let offsets = usize::try_from(range.start).ok().zip(usize::try_from(range.end).ok());
+    let content = offsets.and_then(|(start, end)| bytes.get(start..end)).unwrap_or_default();
     let reader = &mut BinaryReader::new(content, range.start);
     match payload {
         Payload::TypeSection(_) => check_each(reader, check_recursion_group),

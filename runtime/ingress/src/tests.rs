@@ -279,7 +279,7 @@ async fn ask(to: SocketAddr, host: &str, path: &str, body: &'static str) -> (Sta
         .method(method)
         .uri(path)
         .header(HOST, host)
-        .body(Text(Some(body.into()).filter(|_| !body.is_empty())));
+        .body(Text((!body.is_empty()).then(|| body.into())));
     let response = sender.send_request(request.unwrap()).await.unwrap();
     (response.status(), read(response.into_body()).await)
 }

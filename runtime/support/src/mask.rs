@@ -141,7 +141,8 @@ impl Masker {
         if value.len() < min {
             return;
         }
-        for block in value.chunks_exact(BLOCK).chain(value.rchunks(BLOCK).next()) {
+        let (whole, _) = value.as_chunks::<BLOCK>();
+        for block in whole.iter().map(|block| block.as_slice()).chain(value.rchunks(BLOCK).next()) {
             if self.blocks.len() >= MAX_BLOCKS {
                 self.is_overfull = true;
                 return;

@@ -51,7 +51,6 @@ impl Launched {
 
     /// Starts the service anew, after it has stopped, under the process ID that the init system knows. If this returns,
     /// the process must exit with that code.
-    #[must_use]
     pub fn restart(&self) -> ExitCode {
         if std::env::var_os(GUARD_VARIABLE).is_some() {
             return ExitCode::from(RESTART_CODE);

@@ -146,11 +146,11 @@ fn innermost(ty: &Type) -> Option<Vec<String>> {
     let Type::Path(path) = ty else { return None };
     let last = path.path.segments.last()?;
     if let PathArguments::AngleBracketed(arguments) = &last.arguments {
-        let types = arguments.args.iter().filter_map(|argument| match argument {
+        let mut types = arguments.args.iter().filter_map(|argument| match argument {
             GenericArgument::Type(ty) => Some(ty),
             _ => None,
         });
-        return innermost(types.last()?);
+        return innermost(types.next_back()?);
     }
     Some(path.path.segments.iter().map(|segment| segment.ident.to_string()).collect())
 }

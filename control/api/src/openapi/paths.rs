@@ -232,7 +232,7 @@ impl Subject<'_> {
             }
             Verb::Patch => {
                 let schema = reference(&format!("{META}.Patch"), components);
-                let apply = Some(&APPLY_PATCH).filter(|_| self.features.server_side_apply);
+                let apply = self.features.server_side_apply.then_some(&APPLY_PATCH);
                 // Strategic merge patches need Kubernetes' own types.
                 let fits = |media: &&&str| !message.custom || !media.contains("strategic");
                 let media = PATCHES.iter().filter(fits).chain(apply);

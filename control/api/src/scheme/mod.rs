@@ -365,7 +365,7 @@ mod tests {
             );
             for sub in &row.subresources {
                 let gv = sub.group_version.clone().unwrap_or(row.group_version());
-                let own = Some(message).filter(|_| sub.kind == row.kind);
+                let own = (sub.kind == row.kind).then_some(message);
                 let message = own.or_else(|| crate::schema::kind(&gv.group, &gv.version, &sub.kind));
                 // Options of a connection travel in the query; no object is read or written.
                 let connects = sub.kind.ends_with("Options");

@@ -55,7 +55,8 @@ fn base64(text: &str) -> Result<String, Fault> {
             let at = match error {
                 // Padding ended the text, and more of it follows.
                 base64::DecodeError::InvalidByte(at, b'=') if at % 4 == 3 => at + 1,
-                base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => at,
+                base64::DecodeError::InvalidByte(at, _)
+                | base64::DecodeError::InvalidLastSymbol { offset: at, .. } => at,
                 base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => {
                     text.trim_end_matches('=').len() / 4 * 4
                 }

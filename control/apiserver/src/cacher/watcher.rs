@@ -109,7 +109,7 @@ impl Delivery {
         match (before, now) {
             (None, Some(now)) => Some(Self::new(DeliveryKind::Added, revision, now)),
             (Some(before), Some(now)) if selection.differs(&before, &now) => {
-                let before = Some(before).filter(|_| !selection.converted_fields.is_everything());
+                let before = (!selection.converted_fields.is_everything()).then_some(before);
                 Some(Self { before, ..Self::new(DeliveryKind::Modified, revision, now) })
             }
             (Some(before), None) => Some(Self::new(DeliveryKind::Deleted, revision, before)),

@@ -4,8 +4,10 @@ use aes_gcm::AesGcm;
 use aes_gcm::aead::consts::U12;
 use aes_gcm::aead::{Aead, KeyInit, Nonce, Payload};
 use aes_gcm::aes::{Aes128, Aes192, Aes256};
-use cbc::cipher::{BlockCipher, BlockDecryptMut, BlockEncryptMut, InnerIvInit};
+use cbc::cipher::block_padding::Pkcs7;
+use cbc::cipher::{BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, InnerIvInit};
 use crypto_secretbox::XSalsa20Poly1305;
+use crypto_secretbox::aead::{Aead as _, KeyInit as _};
 use rand::Rng;
 
 /// A cipher with its key. `storage_key` is the value's key in the store.
@@ -24,7 +26,7 @@ pub(super) fn new(provider: &str, key: &[u8]) -> Option<Box<dyn Cipher>> {
         ("aesgcm", 16) => Box::new(Authenticated(AesGcm::<Aes128, U12>::new_from_slice(key).ok()?)),
         ("aesgcm", 24) => Box::new(Authenticated(AesGcm::<Aes192, U12>::new_from_slice(key).ok()?)),
         ("aesgcm", 32) => Box::new(Authenticated(AesGcm::<Aes256, U12>::new_from_slice(key).ok()?)),
-        ("secretbox", 32) => Box::new(SecretBox(Authenticated(XSalsa20Poly1305::new_from_slice(key).ok()?))),
+        ("secretbox", 32) => Box::new(SecretBox(XSalsa20Poly1305::new_from_slice(key).ok()?)),
         _ => return None,
     })
 }
@@ -35,25 +37,19 @@ const BLOCK: usize = 16;
 /// CBC with the padding of PKCS #7.
 struct Cbc<C>(C);
 
-impl<C: BlockCipher + BlockEncryptMut + BlockDecryptMut + Clone + Send + Sync> Cipher for Cbc<C> {
+impl<C: BlockCipherEncrypt + BlockCipherDecrypt + Clone + Send + Sync> Cipher for Cbc<C> {
     fn encrypt(&self, _: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         let nonce: [u8; BLOCK] = rand::random();
-        let mut cipher = cbc::Encryptor::inner_iv_slice_init(self.0.clone(), &nonce).ok()?;
-        let padding = BLOCK - plain.len() % BLOCK;
-        let mut out = [nonce.as_slice(), plain, &vec![u8::try_from(padding).ok()?; padding]].concat();
-        out.chunks_exact_mut(BLOCK).skip(1).for_each(|block| cipher.encrypt_block_mut(block.into()));
-        Some(out)
+        let cipher = cbc::Encryptor::inner_iv_slice_init(self.0.clone(), &nonce).ok()?;
+        Some([nonce.as_slice(), &cipher.encrypt_padded_vec::<Pkcs7>(plain)].concat())
     }
 
     fn decrypt(&self, _: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
         let (nonce, text) = encrypted.split_first_chunk::<BLOCK>()?;
-        let mut cipher = cbc::Decryptor::inner_iv_slice_init(self.0.clone(), nonce).ok()?;
-        let mut padded = text.len().is_multiple_of(BLOCK).then(|| text.to_vec())?;
-        padded.chunks_exact_mut(BLOCK).for_each(|block| cipher.decrypt_block_mut(block.into()));
-        let padding = *padded.last().filter(|length| (1..=BLOCK).contains(&usize::from(**length)))?;
-        let plain = padded.strip_suffix(vec![padding; padding.into()].as_slice())?;
+        let cipher = cbc::Decryptor::inner_iv_slice_init(self.0.clone(), nonce).ok()?;
+        let plain = cipher.decrypt_padded_vec::<Pkcs7>(text).ok()?;
         // One wrong key in 256 gives valid padding. Stored objects are text, and what a wrong key gives is not.
-        std::str::from_utf8(plain).is_ok().then(|| plain.to_vec())
+        std::str::from_utf8(&plain).is_ok().then_some(plain)
     }
 }
 
@@ -70,19 +66,21 @@ impl<A: Aead + Send + Sync> Cipher for Authenticated<A> {
 
     fn decrypt(&self, storage_key: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
         let (nonce, text) = encrypted.split_at_checked(size_of::<Nonce<A>>())?;
-        self.0.decrypt(nonce.into(), Payload { msg: text, aad: storage_key }).ok()
+        self.0.decrypt(nonce.try_into().ok()?, Payload { msg: text, aad: storage_key }).ok()
     }
 }
 
 /// NaCl's secret box, which cannot authenticate the storage key.
-struct SecretBox(Authenticated<XSalsa20Poly1305>);
+struct SecretBox(XSalsa20Poly1305);
 
 impl Cipher for SecretBox {
     fn encrypt(&self, _: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
-        self.0.encrypt(&[], plain)
+        let nonce: [u8; XSalsa20Poly1305::NONCE_SIZE] = rand::random();
+        Some([nonce.as_slice(), &self.0.encrypt(&nonce.into(), plain).ok()?].concat())
     }
 
     fn decrypt(&self, _: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
-        self.0.decrypt(&[], encrypted)
+        let (nonce, text) = encrypted.split_first_chunk::<{ XSalsa20Poly1305::NONCE_SIZE }>()?;
+        self.0.decrypt(nonce.into(), text).ok()
     }
 }

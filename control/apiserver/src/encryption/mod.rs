@@ -102,7 +102,7 @@ async fn reload(storage: &EncryptedStorage, text: &str) -> Result<(), LoadError>
 /// Loads the file whenever it differs from the text that is `in_use`.
 async fn follow(storage: Arc<EncryptedStorage>, file: PathBuf, mut in_use: String, interval: Duration) {
     let mut refused = None;
-    for check in 1_u64.. {
+    for check in 1..u64::MAX {
         tokio::time::sleep(interval).await;
         let text = sampan_util::text::read(&file);
         // A file that stays unreadable for one reason counts as unchanged, too.

@@ -1,7 +1,7 @@
 //! Sealing and opening of chunks: XChaCha20-Poly1305 in the STREAM construction.
 
+use aead_stream::{DecryptorBE32, EncryptorBE32};
 use chacha20poly1305::aead::Payload;
-use chacha20poly1305::aead::stream::{DecryptorBE32, EncryptorBE32};
 use chacha20poly1305::{Key, KeyInit, XChaCha20Poly1305};
 
 use super::{HASH, SealHeader, Trailer};
@@ -28,7 +28,7 @@ impl Sealer {
         let mut nonce = [0; NONCE];
         random(&mut nonce)?;
         let header = SealHeader { cipher: CIPHER.into(), nonce: hex::encode(&nonce), key: derivation };
-        Ok((header, Self { stream: EncryptorBE32::from_aead(cipher(&key), nonce.as_slice().into()) }))
+        Ok((header, Self { stream: EncryptorBE32::from_aead(cipher(&key), &nonce.into()) }))
     }
 
     pub(super) fn next(&mut self, bound: &[u8; HASH], plain: &[u8]) -> Result<Vec<u8>, BackupError> {
@@ -53,11 +53,11 @@ pub(super) struct Opener {
 
 impl Opener {
     pub(super) async fn begin(header: &SealHeader, passphrase: &Passphrase) -> Result<Self, BackupError> {
-        let nonce =
-            hex::decode(&header.nonce).filter(|nonce| nonce.len() == NONCE && header.cipher == CIPHER);
+        let nonce = hex::decode(&header.nonce).and_then(|nonce| <[u8; NONCE]>::try_from(nonce).ok());
+        let nonce = nonce.filter(|_| header.cipher == CIPHER);
         let nonce = nonce.ok_or_else(|| BackupError::unsound("it uses an unsupported encryption scheme"))?;
         let key = header.key.repeat(passphrase).await?;
-        Ok(Self { stream: DecryptorBE32::from_aead(cipher(&key), nonce.as_slice().into()) })
+        Ok(Self { stream: DecryptorBE32::from_aead(cipher(&key), &nonce.into()) })
     }
 
     pub(super) fn next(&mut self, bound: &[u8; HASH], sealed: &[u8]) -> Result<Vec<u8>, BackupError> {
@@ -76,7 +76,7 @@ impl Opener {
 }
 
 fn cipher(key: &SealingKey) -> XChaCha20Poly1305 {
-    XChaCha20Poly1305::new(Key::from_slice(&key.0))
+    XChaCha20Poly1305::new(<&Key>::from(&key.0))
 }
 
 fn last_bound(bound: &[u8; HASH], trailer: Trailer) -> Vec<u8> {

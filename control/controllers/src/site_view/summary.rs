@@ -164,7 +164,7 @@ fn month(node: &Node, now: Timestamp) -> Option<(u64, Timestamp)> {
     // A month that is too short for the reset day begins on its last day, and the next one may be longer.
     let next = if begins == begins.last_of_month() { next.last_of_month() } else { next };
     let end = next.to_zoned(TimeZone::UTC).ok()?.timestamp();
-    Some((node.annotations().get(MONTH_BYTES)?.parse().ok()?, end)).filter(|_| end > now)
+    (end > now).then_some((node.annotations().get(MONTH_BYTES)?.parse().ok()?, end))
 }
 
 /// In the decimal unit of data plans, and with the sum of the caps if each node has one.

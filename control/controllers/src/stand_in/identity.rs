@@ -10,7 +10,7 @@ use uuid::Uuid;
 /// The digest of a value's JSON: 128 bits in hexadecimal digits.
 pub(super) fn digest(value: &impl Serialize) -> String {
     let text = serde_json::to_vec(value).unwrap_or_default();
-    let mut digits = format!("{:x}", Sha256::digest(text));
+    let mut digits = sampan_util::hex::encode(&Sha256::digest(text));
     digits.truncate(32);
     digits
 }

@@ -219,12 +219,12 @@ fn check_digest(file: &mut (impl Read + Seek)) -> Result<[u8; DIGEST], EtcdSnaps
             _ => EtcdSnapshotError::Damaged("it is truncated".to_owned()),
         });
     }
-    let mut hasher = Sha256::new();
+    let mut hasher = digest_io::IoWrapper(Sha256::new());
     std::io::copy(&mut file.by_ref().take(len - DIGEST as u64), &mut hasher)?;
     let mut digest = [0; DIGEST];
     file.read_exact(&mut digest)?;
     file.rewind()?;
-    if *hasher.finalize() == digest { Ok(digest) } else { Err(EtcdSnapshotError::Checksum) }
+    if *hasher.0.finalize() == digest { Ok(digest) } else { Err(EtcdSnapshotError::Checksum) }
 }
 
 /// Revision and place of a change, and whether it is a deletion.
@@ -235,7 +235,7 @@ fn read_position(bytes: &[u8]) -> Option<(u64, u64, bool)> {
         Some([TOMBSTONE]) => true,
         _ => return None,
     };
-    Some((number(0)?, number(9)?, deleted)).filter(|_| bytes.get(8) == Some(&b'_'))
+    (bytes.get(8) == Some(&b'_')).then_some((number(0)?, number(9)?, deleted))
 }
 
 fn decode(value: &[u8]) -> Result<mvccpb::KeyValue, EtcdSnapshotError> {

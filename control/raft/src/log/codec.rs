@@ -23,21 +23,20 @@ struct Members {
 
 /// The bytes of an entry's content.
 pub fn payload_of(entry: &Entry) -> io::Result<Bytes> {
-    let bytes = match &entry.payload {
+    match &entry.payload {
         EntryPayload::Normal(Proposal(command)) => command.to_bytes(),
         EntryPayload::Blank => Command::Blank.to_bytes(),
         EntryPayload::Membership(membership) => {
             Command::Membership { membership: membership_bytes(membership)? }.to_bytes()
         }
-    };
-    bytes.map_err(io::Error::other)
+    }
 }
 
 /// The bytes of an entry's content as they are written to disk: of volatile changes only that
 /// there were some.
 pub(crate) fn stored_payload_of(entry: &Entry) -> io::Result<Bytes> {
     match placeholder(entry) {
-        Some(placeholder) => placeholder.to_bytes().map_err(io::Error::other),
+        Some(placeholder) => placeholder.to_bytes(),
         None => payload_of(entry),
     }
 }
@@ -64,7 +63,7 @@ pub(crate) fn is_volatile(entry: &Entry) -> bool {
 
 /// An entry from its name and the bytes of its content.
 pub fn entry(id: LogId, payload: &[u8]) -> io::Result<Entry> {
-    let unknown = |error: postcard::Error| {
+    let unknown = |error: io::Error| {
         io::Error::new(io::ErrorKind::InvalidData, format!("failed to decode log entry {id}: {error}"))
     };
     let log_id = from_wal(id).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "entry 0"))?;
@@ -93,7 +92,7 @@ pub fn membership_bytes(membership: &Membership<MemberId, Member>) -> io::Result
         configs: membership.get_joint_config().clone(),
         nodes: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
     };
-    postcard::to_allocvec(&members).map(Bytes::from).map_err(io::Error::other)
+    postcard::to_vec(&members).map(Bytes::from).map_err(io::Error::other)
 }
 
 /// A membership from its bytes; none is the empty one.

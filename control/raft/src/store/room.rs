@@ -68,7 +68,7 @@ impl Core {
         let add = |held: usize| held.checked_add(bytes).filter(|sum| *sum <= MAX_UNSAVED);
         let fits = self.log.is_alone()
             && self.revisions_left() > 0
-            && self.unsaved.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+            && self.unsaved.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if fits { Ok(()) } else { Err(StorageError::ReadOnly) }
     }
 

@@ -42,7 +42,7 @@ pub fn version_for_protocol(protocol: u32) -> Option<u16> {
 /// # Errors
 /// [`WireError::Malformed`] where the message cannot be encoded or is larger than [`MAX_MESSAGE`].
 pub fn encode<T: serde::Serialize>(message: &T) -> Result<Vec<u8>, WireError> {
-    let bytes = postcard::to_allocvec(message).map_err(|error| malformed(&error))?;
+    let bytes = postcard::to_vec(message).map_err(|error| malformed(&error))?;
     if bytes.len() > MAX_MESSAGE {
         return Err(WireError::Malformed {
             what: format!("a message of {} bytes is too large", bytes.len()),
@@ -63,7 +63,7 @@ pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, WireErr
     Ok(message)
 }
 
-fn malformed(error: &postcard::Error) -> WireError {
+fn malformed(error: &impl std::error::Error) -> WireError {
     WireError::Malformed { what: format!("failed to encode or decode a Raft message: {error}") }
 }
 

@@ -187,7 +187,7 @@ fn report(writer: u64, write: u64, revision: Revision) {
 }
 
 async fn write_on(store: Arc<RaftStore>, writer: u64, from: u64) {
-    for write in from + 1.. {
+    for write in from + 1..u64::MAX {
         let op = |side| Op::Put { key: bytes(format!("/pair/{side}/{writer}")), value: value(write).into() };
         let txn = Txn { success: vec![op(0), op(1)], ..Txn::default() };
         let response = store.txn(txn).await.unwrap();
@@ -197,7 +197,7 @@ async fn write_on(store: Arc<RaftStore>, writer: u64, from: u64) {
 
 /// Revisions used in memory must not be used again either.
 async fn write_in_memory(store: Arc<RaftStore>) {
-    for write in 0.. {
+    for write in 0..u64::MAX {
         let revision = put(&*store, "/volatile/x", "x").await;
         report(WRITERS, write, revision);
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -206,7 +206,7 @@ async fn write_in_memory(store: Arc<RaftStore>) {
 
 /// Keys that come and go, checkpoints in between.
 async fn write_elsewhere(store: Arc<RaftStore>) {
-    for write in 0_u64.. {
+    for write in 0..u64::MAX {
         let key = format!("/other/{}", write % 13);
         put(&*store, &key, noise(write, 700)).await;
         if write % 3 == 0 {

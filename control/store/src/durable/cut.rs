@@ -151,7 +151,7 @@ impl RowBatch {
 }
 
 fn encode(frame: &Frame) -> Result<Bytes, StorageError> {
-    postcard::to_allocvec(frame).map(Bytes::from).map_err(|error| inconsistent(&error.to_string()))
+    postcard::to_vec(frame).map(Bytes::from).map_err(|error| inconsistent(&error.to_string()))
 }
 
 pub(super) fn decode(frame: &[u8]) -> Result<Frame, StorageError> {

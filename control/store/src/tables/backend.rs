@@ -20,7 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::{RwLock, RwLockUpgradableReadGuard};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use crate::disk::{DiskFile, is_no_space, is_read_only};
 
@@ -288,36 +288,36 @@ fn read_padded(file: &DiskFile, len: u64, offset: u64, out: &mut [u8]) -> io::Re
 }
 
 impl StorageBackend for Handle {
-    fn len(&self) -> io::Result<u64> {
-        self.0.file_len()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.file_len()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         match &*self.0.held.read() {
-            Some(held) => held.read(&self.0.file, offset, out),
-            None => self.0.file.read_exact_at(out, offset),
+            Some(held) => Ok(held.read(&self.0.file, offset, out)?),
+            None => Ok(self.0.file.read_exact_at(out, offset)?),
         }
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.write_or_hold(
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.write_or_hold(
             |file| file.set_len(len),
             |held, _| {
                 held.set_len(len);
                 Ok(())
             },
-        )
+        )?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_or_hold(
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write_or_hold(
             |file| file.write_all_at(data, offset),
             |held, file| held.write(file, offset, data),
-        )
+        )?)
     }
 }
 

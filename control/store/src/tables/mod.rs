@@ -282,10 +282,10 @@ impl Tables {
     }
 
     fn commit(&mut self, txn: WriteTransaction, meta: Meta) -> Result<(), StorageError> {
-        let bytes = postcard::to_allocvec(&meta).map_err(|error| StorageError::Corrupt {
+        let bytes = postcard::to_vec(&meta).map_err(|error| StorageError::Corrupt {
             what: format!("failed to encode the store's counters: {error}"),
         })?;
-        let order = postcard::to_allocvec(&meta.position.order).map_err(|error| StorageError::Corrupt {
+        let order = postcard::to_vec(&meta.position.order).map_err(|error| StorageError::Corrupt {
             what: format!("failed to encode the membership: {error}"),
         })?;
         {
@@ -375,7 +375,7 @@ fn read_meta(db: &Database) -> Result<Meta, TablesError> {
         let table = txn.open_table(META)?;
         let bytes = ReadableTable::get(&table, STATE)?;
         let bytes = bytes.ok_or_else(|| redb::Error::Corrupted("it has no counters".into()))?;
-        let corrupted = |error: postcard::Error| redb::Error::Corrupted(error.to_string());
+        let corrupted = |error| redb::Error::Corrupted(format!("its counters cannot be decoded: {error}"));
         let mut meta: Meta = postcard::from_bytes(bytes.value()).map_err(corrupted)?;
         if let Some(order) = ReadableTable::get(&table, ORDER)? {
             meta.position.order = postcard::from_bytes(order.value()).map_err(corrupted)?;
@@ -399,7 +399,7 @@ fn compact_if_sparse(db: &mut Database, backend: &Backend, meta: &mut Meta) -> b
     if !sparse {
         return false;
     }
-    match db.compact() {
+    match db.compact(redb::CompactionMode::Balanced) {
         Ok(_) => {
             meta.compacted_len = backend.file_len().unwrap_or(len);
             tracing::info!(from = len, to = meta.compacted_len, "the store's tables were compacted");

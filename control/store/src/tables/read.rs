@@ -105,10 +105,7 @@ impl TablesRead {
         let range = if span.is_empty() {
             None
         } else {
-            Some(
-                self.alarm
-                    .watch(|| ReadableTable::range::<&[u8]>(&self.idx, span.bounds()).map_err(failed))?,
-            )
+            Some(self.alarm.watch(|| ReadableTable::range(&self.idx, span.bounds()).map_err(failed))?)
         };
         let entries = range.into_iter().flatten();
         let heads = entries.map(|entry| entry.map(|(key, head)| HeadEntry { key, head }).map_err(failed));
@@ -125,7 +122,7 @@ impl TablesRead {
         let range = if from > upto {
             None
         } else {
-            Some(self.alarm.watch(|| ReadableTable::range::<(u64, u32)>(&self.rev, bounds).map_err(failed))?)
+            Some(self.alarm.watch(|| ReadableTable::range(&self.rev, bounds).map_err(failed))?)
         };
         Ok(self.alarm.clone().watch_each(range.into_iter().flatten().map(|entry| {
             let (pos, record) = entry.map_err(failed)?;

@@ -307,10 +307,9 @@ struct Batch {
 impl Batch {
     fn push(&mut self, record: &Record) -> io::Result<()> {
         let start = self.bytes.len();
-        let mut bytes = std::mem::take(&mut self.bytes);
-        bytes.reserve(FRAME + record.size_hint());
-        begin_frame(&mut bytes);
-        self.bytes = postcard::to_io(record, bytes).map_err(io::Error::other)?;
+        self.bytes.reserve(FRAME + record.size_hint());
+        begin_frame(&mut self.bytes);
+        postcard::to_extend(record, &mut self.bytes).map_err(io::Error::other)?;
         end_frame(&mut self.bytes, start).ok_or_else(|| io::ErrorKind::InvalidInput.into())
     }
 

@@ -34,7 +34,7 @@ pub(super) struct Scan {
 }
 
 /// Fails for a record that has the right checksum and cannot be decoded.
-pub(super) fn scan(bytes: &[u8], number: u64, evidence: Evidence) -> Result<Scan, postcard::Error> {
+pub(super) fn scan(bytes: &[u8], number: u64, evidence: Evidence) -> std::io::Result<Scan> {
     let mut chain = Chain::of_segment(number);
     let mut items = Vec::new();
     let mut corrected = None;
@@ -42,7 +42,7 @@ pub(super) fn scan(bytes: &[u8], number: u64, evidence: Evidence) -> Result<Scan
     loop {
         let rest = bytes.get(offset..).unwrap_or_default();
         if let Some((payload, _)) = read_frame(rest, &mut chain) {
-            items.push(Item::Record(postcard::from_bytes(payload)?));
+            items.push(Item::Record(postcard::from_bytes(payload).map_err(std::io::Error::other)?));
             offset += FRAME + payload.len();
             continue;
         }

@@ -193,7 +193,7 @@ impl DiskFaults for Full {
         match op {
             DiskOp::Write { bytes, .. } => self
                 .left
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(bytes as u64))
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(bytes as u64))
                 .map(drop)
                 .map_err(|_| io::ErrorKind::StorageFull.into()),
             DiskOp::Sync { .. } if self.sync_fails.load(Ordering::SeqCst) => {

@@ -137,7 +137,7 @@ impl Mirror {
             SaveSchedule { written: hasher.hash_one(&cached), file_has_open_jobs, ..SaveSchedule::default() };
         let own_path = directory.join("mirror.own");
         let own = own::read(&own_path, &seal);
-        let own_written = hasher.hash_one(postcard::to_stdvec(&own).unwrap_or_default());
+        let own_written = hasher.hash_one(postcard::to_vec(&own).unwrap_or_default());
         let listed = cached.rows.is_empty().then(BTreeSet::new);
         Ok(Arc::new(Self {
             node: config.node,

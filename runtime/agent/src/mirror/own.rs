@@ -348,7 +348,7 @@ impl Mirror {
         self.saving.lock().own_due = None;
         let overlay = self.own.lock().to_save();
         let failed = |source| AgentError::File { path: self.own_path.clone(), source };
-        let plain = postcard::to_stdvec(&overlay).map_err(|error| failed(std::io::Error::other(error)))?;
+        let plain = postcard::to_vec(&overlay).map_err(|error| failed(std::io::Error::other(error)))?;
         let hash = std::hash::BuildHasher::hash_one(&self.hasher, &plain);
         if *written == hash {
             return Ok(());

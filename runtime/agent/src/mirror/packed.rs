@@ -59,10 +59,10 @@ mod tests {
     #[test]
     fn the_file_has_the_plain_text() {
         for text in [Vec::new(), b"{}".to_vec(), DICTIONARY.repeat(200)].map(Bytes::from) {
-            let file = postcard::to_stdvec(&text).unwrap();
+            let file = postcard::to_vec(&text).unwrap();
             let packed: Packed = postcard::from_bytes(&file).unwrap();
             assert_eq!((packed.len(), packed.text()), (text.len(), text));
-            assert_eq!(postcard::to_stdvec(&packed).unwrap(), file);
+            assert_eq!(postcard::to_vec(&packed).unwrap(), file);
         }
     }
 }

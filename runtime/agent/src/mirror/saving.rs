@@ -122,8 +122,8 @@ impl Mirror {
             return Ok(());
         }
         // A buffer that grows would leave its smaller forms behind.
-        let plain = postcard::to_extend(contents, Vec::with_capacity(contents.size()))
-            .map_err(std::io::Error::other)?;
+        let mut plain = Vec::with_capacity(contents.size());
+        postcard::to_extend(contents, &mut plain).map_err(std::io::Error::other)?;
         file::replace_private(&self.path, &self.seal.seal(plain).map_err(std::io::Error::other)?)?;
         if let Some(first) = contents.left_out.first() {
             tracing::warn!(

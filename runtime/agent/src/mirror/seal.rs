@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use chacha20poly1305::aead::{Aead, AeadInPlace, Payload};
+use chacha20poly1305::aead::{Aead, AeadInOut, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use sampan_util::kept;
 
@@ -63,7 +63,7 @@ impl Seal {
         getrandom::fill(&mut nonce).map_err(|_| SealError::Encryption)?;
         let header = [&MAGIC[..], &FORMAT.to_be_bytes()].concat();
         let sealed =
-            self.cipher.encrypt_in_place(XNonce::from_slice(&nonce), &self.authenticated(&header), &mut data);
+            self.cipher.encrypt_in_place(&XNonce::from(nonce), &self.authenticated(&header), &mut data);
         sealed.map_err(|_| SealError::Encryption)?;
         data.splice(..0, header.into_iter().chain(nonce));
         Ok(data)
@@ -76,9 +76,9 @@ impl Seal {
         if format != FORMAT {
             return Err(SealError::Newer(format));
         }
-        let (nonce, sealed) = rest.split_at_checked(NONCE).ok_or(SealError::Foreign)?;
+        let (nonce, sealed) = rest.split_first_chunk::<NONCE>().ok_or(SealError::Foreign)?;
         let payload = Payload { msg: sealed, aad: &self.authenticated(header) };
-        self.cipher.decrypt(XNonce::from_slice(nonce), payload).map_err(|_| SealError::Damaged)
+        self.cipher.decrypt(&XNonce::from(*nonce), payload).map_err(|_| SealError::Damaged)
     }
 
     fn authenticated(&self, header: &[u8]) -> Vec<u8> {

@@ -81,7 +81,7 @@ async fn link(to: u16) -> (u16, Arc<AtomicUsize>) {
                 let respond = async {
                     let mut bytes = vec![0; 8192];
                     while let Ok(count @ 1..) = responses.read(&mut bytes).await
-                        && left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(count)).is_ok()
+                        && left.try_update(SeqCst, SeqCst, |left| left.checked_sub(count)).is_ok()
                         && down.write_all(&bytes[..count]).await.is_ok()
                     {}
                 };

@@ -77,7 +77,6 @@ enum ChildError {
 }
 
 /// The main function of the compiler's process; `arguments` without the program's name.
-#[must_use]
 pub fn compile_child_main(arguments: Vec<OsString>) -> ExitCode {
     compile_child(&arguments).into()
 }

@@ -282,8 +282,7 @@ mod tests {
 
     #[test]
     fn processors_keep_their_numbers_on_the_wire() {
-        let encoded =
-            postcard::to_stdvec(&[Processor::X86_64, Processor::Aarch64, Processor::Armv7]).unwrap();
+        let encoded = postcard::to_vec(&[Processor::X86_64, Processor::Aarch64, Processor::Armv7]).unwrap();
         assert_eq!(encoded, [0, 1, 2]);
     }
 

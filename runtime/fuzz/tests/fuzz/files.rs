@@ -36,7 +36,9 @@ fn seal_frames(mut rest: &mut [u8], mut chain: u32) {
 /// Sets the checksums of an archive's headers.
 fn seal_archive(input: &[u8]) -> Vec<u8> {
     let mut archive = input.to_vec();
-    for block in archive.chunks_exact_mut(512).filter(|block| block[257..].starts_with(b"ustar")) {
+    for block in
+        archive.as_chunks_mut::<512>().0.iter_mut().filter(|block| block[257..].starts_with(b"ustar"))
+    {
         let mut header = tar::Header::from_byte_slice(block).clone();
         header.set_cksum();
         block.copy_from_slice(header.as_bytes());

@@ -136,7 +136,7 @@ fn memory_for_validation(bytes: &[u8]) -> u64 {
             | Payload::CustomSection(_)
             | Payload::ModuleSection { .. }
             | Payload::ComponentSection { .. } => {}
-            other => declarations += other.as_section().map_or(0, |(_, range)| range.len() as u64),
+            other => declarations += other.as_section().map_or(0, |(_, range)| range.end - range.start),
         }
     }
     32 * declarations + 16 * largest_function
@@ -172,7 +172,7 @@ fn embedded_component(section: &[u8]) -> Option<&[u8]> {
     let [OLD_TYPE_FORMAT, _encoding, rest @ ..] = section else { return Some(section) };
     let mut reader = BinaryReader::new(rest, 0);
     let _world = reader.read_string().ok()?;
-    rest.get(reader.original_position()..)
+    rest.get(reader.current_position()..)
 }
 
 /// Wraps a core module and the adapter for preview 1 in a component.
@@ -218,7 +218,8 @@ mod tests {
         let mut resolve = wit_component::metadata::Bindgen::default().resolve;
         let package = resolve.push_str("a.wit", &format!("package a:b; world c {{ {world} }}")).unwrap();
         let world = resolve.select_world(&[package], None).unwrap();
-        wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8).unwrap();
+        wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8, false)
+            .unwrap();
         module
     }
 

@@ -72,7 +72,7 @@ pub(crate) fn missing_files(root: &Path, wanted: &Reference) -> Result<Vec<Descr
     let (_, manifest) = layout.document::<Manifest>(&manifest)?;
     layout::check(&manifest)?;
     let describes = media_type::config(&manifest.config.media_type) == media_type::Config::Image;
-    let config = Some(&manifest.config).filter(|_| describes);
+    let config = describes.then_some(&manifest.config);
     Ok(config.into_iter().chain(&manifest.layers).filter(|blob| !layout.has(blob)).cloned().collect())
 }
 

@@ -65,7 +65,7 @@ pub(super) fn with_type(module: &[u8]) -> Result<Vec<u8>, ImportError> {
         .push_str("spin-v1.wit", &world)
         .and_then(|package| resolve.select_world(&[package], None))
         .and_then(|world| {
-            wit_component::embed_component_metadata(&mut typed, &resolve, world, StringEncoding::UTF8)
+            wit_component::embed_component_metadata(&mut typed, &resolve, world, StringEncoding::UTF8, false)
         });
     let names = imports.into_keys().take(16).collect::<Vec<_>>();
     embedded.map(|()| typed).map_err(|_| foreign_imports(&names.join(", ")))
@@ -119,7 +119,7 @@ fn calls_around(body: &FunctionBody<'_>) -> wasmparser::Result<Vec<Range<usize>>
             (Call { .. }, _),
             (Call { .. }, last),
             (End, end),
-        ] => vec![*start..*arguments, *last..*end],
+        ] => vec![*start as usize..*arguments as usize, *last as usize..*end as usize],
         _ => Vec::new(),
     })
 }

@@ -71,7 +71,7 @@ fn add_to_counter(tag: Tag, change: i64) {
     }
     let Some(counter) = counter(tag) else { return };
     // This fails if the heap no longer exists.
-    let _ = counter.fetch_update(Relaxed, Relaxed, |value| {
+    let _ = counter.try_update(Relaxed, Relaxed, |value| {
         let generation = value >> BYTES_BITS;
         if generation != u64::from(tag >> INDEX_BITS) {
             return None;

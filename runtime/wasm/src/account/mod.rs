@@ -45,7 +45,9 @@ pub(crate) use self::file_threads::{AbandonedThreads, FileThreads, Workload};
 pub(crate) use self::files::MemoryFiles;
 pub(crate) use self::guest_threads::GuestThreads;
 use self::heap::{Heap, Owner};
-pub(crate) use self::instance::{Accounted, Idle, InstanceAccount, enforce, reserve_descriptor};
+pub(crate) use self::instance::{
+    Accounted, Idle, InstanceAccount, count_asynchronous_streams, enforce, reserve_descriptor,
+};
 pub(crate) use self::metered::{CpuMetered, Payer};
 pub use self::node::Budget;
 pub(crate) use self::node::NodeAccount;

@@ -157,7 +157,7 @@ impl NodeAccount {
         let ceiling = self.ceiling();
         let fits =
             |used: u64| used.checked_add(bytes).filter(|wanted| wanted.saturating_add(transient) <= ceiling);
-        self.used.fetch_update(Relaxed, Relaxed, fits).is_ok()
+        self.used.try_update(Relaxed, Relaxed, fits).is_ok()
     }
 
     /// The bytes that further connections and instances of handlers can still get.

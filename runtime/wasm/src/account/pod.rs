@@ -50,7 +50,7 @@ impl PodAccount {
     /// Adds `bytes` to the usage if they fit.
     pub(super) fn reserve(&self, bytes: u64) -> bool {
         let fits = |used: u64| used.checked_add(bytes).filter(|wanted| *wanted <= self.limit.load(Relaxed));
-        self.used.fetch_update(Relaxed, Relaxed, fits).is_ok()
+        self.used.try_update(Relaxed, Relaxed, fits).is_ok()
     }
 
     /// The bytes that the others leave to a container which has `own` of them.

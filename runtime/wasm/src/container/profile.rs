@@ -1,8 +1,8 @@
 //! CPU profiles of running containers, as folded stacks: the text format that speedscope and flame graph tools read.
 //!
-//! A guest's stack can only be read while it calls the host or yields. During a recording guests yield more often, and
-//! the time that they run between two such points is added up; each time the sum passes a period, the stack is sampled.
-//! Time in the host is not part of the profile.
+//! A guest's stack can only be read while it calls the host or yields. It yields after a fixed amount of fuel, wherever it
+//! is, so the stack is sampled there: each sample stands for the time that the guests have run since the last one. Time in
+//! the host is not part of the profile.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use sampan_engine::engine::FUEL_YIELD_INTERVAL;
-use wasmtime::{CallHook, FrameInfo, StoreContextMut, WasmBacktrace};
+use wasmtime::{AsContext as _, CallHook, FrameInfo, StoreHookState, WasmBacktrace};
 
 use super::Container;
 use crate::account::heap::Owner;
@@ -25,7 +25,7 @@ const SAMPLE_PERIOD: Duration = Duration::from_millis(1);
 const DEFAULT_SECONDS: u64 = 10;
 /// The longest duration of a recording.
 const MAX_SECONDS: u64 = 600;
-/// How many times as often guests yield during a recording.
+/// How many times as often an instance yields that begins during a recording. Many serve one request, with little fuel.
 const YIELD_FACTOR: u64 = 32;
 /// The most bytes of distinct stacks; later ones are counted together.
 const MAX_BYTES: usize = 2 << 20;
@@ -114,46 +114,62 @@ impl Recording {
 /// The profiler's part in one instance.
 pub(crate) struct Sampler {
     container: Arc<Container>,
-    /// Whether the guest yields as often as a recording needs it.
-    is_sampling: bool,
+    /// The fuel between two yields of the guest.
+    yield_interval: u64,
+    /// The fuel that the guest had at its last yield.
+    fuel_at_yield: u64,
     /// Since when the guest runs, during a recording.
     since: Option<Instant>,
 }
 
 impl Sampler {
-    pub(crate) fn new(container: &Arc<Container>) -> Self {
-        Self { container: container.clone(), is_sampling: false, since: None }
+    /// For an instance that begins with this fuel.
+    pub(crate) fn new(container: &Arc<Container>, fuel: u64) -> Self {
+        let factor = if container.profiler.is_recording.load(Relaxed) { YIELD_FACTOR } else { 1 };
+        let yield_interval = FUEL_YIELD_INTERVAL / factor;
+        Self { container: container.clone(), yield_interval, fuel_at_yield: fuel, since: None }
+    }
+
+    /// The interval that the instance's store must have.
+    pub(crate) fn yield_interval(&self) -> u64 {
+        self.yield_interval
     }
 
     /// Called at each transition between guest and host.
     #[inline]
-    pub(crate) fn observe<T>(&mut self, store: &mut StoreContextMut<'_, T>, hook: CallHook) {
+    pub(crate) fn observe<T>(&mut self, store: &StoreHookState<'_, T>, hook: CallHook) {
+        let is_yield = matches!(hook, CallHook::CallingHost) && self.is_yield(store);
         let is_recording = self.container.profiler.is_recording.load(Relaxed);
-        if is_recording || self.is_sampling {
-            Owner::NODE.run(|| self.sample(store, hook, is_recording));
+        if is_recording || self.since.is_some() {
+            Owner::NODE.run(|| self.sample(store, hook, is_yield));
         }
     }
 
+    /// Whether this call of the host is a yield. wasmtime reports both alike, so the fuel tells.
+    #[inline]
+    fn is_yield<T>(&mut self, store: &StoreHookState<'_, T>) -> bool {
+        // This only fails in an engine without fuel.
+        let fuel = store.as_context().get_fuel().unwrap_or(self.fuel_at_yield);
+        let is_yield = self.fuel_at_yield.saturating_sub(fuel) >= self.yield_interval;
+        if is_yield {
+            self.fuel_at_yield = fuel;
+        }
+        is_yield
+    }
+
     #[cold]
-    fn sample<T>(&mut self, store: &mut StoreContextMut<'_, T>, hook: CallHook, is_recording: bool) {
+    fn sample<T>(&mut self, store: &StoreHookState<'_, T>, hook: CallHook, is_yield: bool) {
         if hook.exiting_host() {
-            if self.is_sampling != is_recording {
-                self.is_sampling = is_recording;
-                let factor = if is_recording { YIELD_FACTOR } else { 1 };
-                // This only fails in an engine without fuel.
-                let _ = store.fuel_async_yield_interval(Some(FUEL_YIELD_INTERVAL / factor));
-            }
-            self.since = if is_recording { Some(Instant::now()) } else { None };
+            self.since = Some(Instant::now());
             return;
         }
         let Some(ran) = self.since.take().map(|since| since.elapsed()) else { return };
         let mut recording = self.container.profiler.recording.lock();
         let Some(recording) = recording.as_mut() else { return };
         recording.unsampled += ran;
-        // A guest that has returned has no stack; the next sample stands for its time, too.
-        if recording.unsampled >= SAMPLE_PERIOD && matches!(hook, CallHook::CallingHost) {
+        if is_yield && recording.unsampled >= SAMPLE_PERIOD {
             let time = std::mem::take(&mut recording.unsampled);
-            recording.add(fold(WasmBacktrace::force_capture(&*store).frames()), time);
+            recording.add(fold(WasmBacktrace::force_capture(store).frames()), time);
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use sampan_engine::engine::FUEL_YIELD_INTERVAL;
 use wasmtime::Store;
 use wasmtime_wasi::{I32Exit, WasiCtxBuilder};
 
@@ -79,11 +78,12 @@ fn limited_store<T: Accounted>(
     container: &Arc<Container>,
 ) -> wasmtime::Result<Store<T>> {
     let mut store = Store::new(engine, guest);
-    let mut sampler = Sampler::new(container);
-    enforce(&mut store, move |store, hook| sampler.observe(store, hook));
     // Fuel only makes the guest yield; it must never run out.
-    store.set_fuel(u64::MAX)?;
-    store.fuel_async_yield_interval(Some(FUEL_YIELD_INTERVAL))?;
+    let fuel = u64::MAX;
+    let mut sampler = Sampler::new(container, fuel);
+    store.set_fuel(fuel)?;
+    store.fuel_async_yield_interval(Some(sampler.yield_interval()))?;
+    enforce(&mut store, move |store, hook| sampler.observe(store, hook));
     Ok(store)
 }
 

@@ -149,7 +149,8 @@ impl Drop for Guest {
         }
         // wasmtime drops the guest before the streams of WASI 0.3.
         self.outgoing.cut_off();
-        for body in self.table.iter_mut().filter_map(|entry| entry.downcast_mut::<HostOutgoingBody>()) {
+        let entries = self.table.iter_mut().map(|(_, entry)| entry.into_entry_mut());
+        for body in entries.filter_map(|entry| entry.downcast_mut::<HostOutgoingBody>()) {
             let (unused, _) = HostOutgoingBody::new(StreamContext::Response, None, 1, 1);
             std::mem::replace(body, unused).abort();
         }

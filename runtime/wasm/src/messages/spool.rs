@@ -131,7 +131,7 @@ impl Spool {
         let written = batch.iter().try_for_each(|(key, message)| {
             let Message { topic, payload, properties: more, .. } = &**message;
             let fields = (topic, payload, &more.content_type, &more.response_topic, &more.correlation_data);
-            let bytes = postcard::to_stdvec(&fields).map_err(io::Error::other)?;
+            let bytes = postcard::to_vec(&fields).map_err(io::Error::other)?;
             let mut draft = self.draft(FIELDS, bytes.len())?;
             draft.append(&bytes)?;
             files.push((*key, draft.commit()?));

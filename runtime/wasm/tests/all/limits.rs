@@ -243,6 +243,18 @@ async fn closed_descriptors_return_to_the_guest() {
 }
 
 #[tokio::test]
+async fn closed_connections_return_to_a_server_of_wasi_0_3() {
+    let node = Node::with(|config| config.budget.descriptors = Pool::new(200, 7));
+    let pod = node.pod("127.42.62.71").await;
+    let id = pod.start(container(&node.image(Flavor::CommandP3, &text::closes_tcp_p3(18_081, 600)))).await;
+    for _ in 0..600 {
+        let mut client = super::sockets::connect("127.42.62.71:18081").await;
+        assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+    }
+    assert_eq!(node.ended(&id).await.code, 0, "the guest got each connection");
+}
+
+#[tokio::test]
 async fn idle_clients_make_room_for_new_ones() {
     let node = Node::with(|config| config.budget.descriptors = Pool::new(60, 7));
     let pod = node.pod("127.42.62.8").await;

@@ -170,3 +170,20 @@ async fn backtraces_and_profiles_have_demangled_names() {
     let (code, _, error) = exec::run(&node, &id, "sampan-profile 0").await;
     assert_eq!((code, error.as_str()), (1, "usage: sampan-profile [SECONDS], from 1 to 600\n"));
 }
+
+#[tokio::test]
+async fn a_profile_shows_the_work_between_frequent_host_calls() {
+    let node = Node::new();
+    let functions = r#"(import "wasi_snapshot_preview1" "clock_time_get" (func $now (param i32 i64 i32) (result i32)))
+        (func $compute (local $left i32) (local.set $left (i32.const 2000))
+          (loop (br_if 0 (local.tee $left (i32.sub (local.get $left) (i32.const 1))))))
+        (func $call_host (drop (call $now (i32.const 1) (i64.const 0) (i32.const 0))))"#;
+    let module = command(functions, "(loop (call $compute) (call $call_host) (br 0))");
+    let id = node.pod("127.42.61.61").await.start(container(&node.image(Flavor::CoreP1, &module))).await;
+    let (_, profile, _) = exec::run(&node, &id, "sampan-profile 1").await;
+    let time_in = |function: &str| -> u64 {
+        let lines = profile.lines().filter(|line| line.contains(function));
+        lines.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).sum()
+    };
+    assert!(time_in("compute") > 4 * time_in("call_host"), "{profile}");
+}

@@ -12,7 +12,8 @@ fn typed(module: &str, wit: &str) -> Vec<u8> {
         (wat::parse_str(module).unwrap(), wit_component::metadata::Bindgen::default().resolve);
     let package = resolve.push_str("test.wit", wit).unwrap();
     let world = resolve.select_world(&[package], None).unwrap();
-    wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8).unwrap();
+    wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8, false)
+        .unwrap();
     module
 }
 

@@ -48,7 +48,7 @@ pub(super) fn validate(
         Ok(true) => {}
         Ok(false) => return Ok(done),
         Err(error) => {
-            done.refusals.extend(Some(failure(0, chain(&error))).filter(|_| !is_lenient));
+            done.refusals.extend((!is_lenient).then(|| failure(0, chain(&error))));
             return Ok(done);
         }
     }
@@ -66,7 +66,7 @@ pub(super) fn validate(
             Err(EvalError::PendingCheck(check)) => return Err(check),
             Err(fault) => format!("expression '{expression}' resulted in error: {fault}"),
         };
-        done.refusals.extend(Some(failure(index, why)).filter(|_| !is_lenient));
+        done.refusals.extend((!is_lenient).then(|| failure(index, why)));
     }
     for (key, program) in &compiled.audit_annotations {
         match program.evaluate(variables.clone(), &mut budget) {

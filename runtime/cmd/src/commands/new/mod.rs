@@ -115,7 +115,7 @@ mod tests {
                 assert_complete(&templates::files("my-app", lang, template));
                 let folder = parent.path().join(format!("{lang:?}/{template:?}/my-app"));
                 let args = NewArgs { folder: folder.clone(), lang, template };
-                run(&args).unwrap();
+                assert_eq!(run(&args).unwrap(), ExitCode::SUCCESS);
                 assert!(run(&args).unwrap_err().to_string().contains("already exists"));
                 let mut expected = [expected, &["PersistentVolumeClaim"]].concat();
                 expected.sort_unstable();
@@ -138,7 +138,8 @@ mod tests {
         ] {
             for &template in Template::value_variants() {
                 let folder = parent.path().join(format!("{lang:?}/{template:?}/my-app"));
-                run(&NewArgs { folder: folder.clone(), lang, template: Some(template) }).unwrap();
+                let args = NewArgs { folder: folder.clone(), lang, template: Some(template) };
+                assert_eq!(run(&args).unwrap(), ExitCode::SUCCESS);
                 let mut build = std::process::Command::new("/bin/sh");
                 let output = build
                     .arg("build.sh")

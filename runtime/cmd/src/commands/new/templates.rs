@@ -87,7 +87,7 @@ pub(super) fn needs(language: Language) -> &'static str {
             "It requires zig, which `pip install ziglang` installs, or another compiler: `CC=/opt/wasi-sdk/bin/clang`."
         }
         Language::Go => "It requires Go 1.24 or later.",
-        Language::Js => "It requires Node.js 20.19, or 22.12 or later, with npm.",
+        Language::Js => "It requires Node.js 26 or later, with npm.",
         Language::Python => "It requires Python 3.10 or later.",
     }
 }
@@ -165,7 +165,7 @@ fn rust(template: Template) -> Code {
             code.files.extend(INTERFACES);
             code.world = MESSAGES_WORLD;
             code.dependencies =
-                "[lib]\nname = \"app\"\ncrate-type = [\"cdylib\"]\n\n[dependencies]\nwit-bindgen = \"0.57\"";
+                "[lib]\nname = \"app\"\ncrate-type = [\"cdylib\"]\n\n[dependencies]\nwit-bindgen = \"0.64\"";
             code.module = "target/wasm32-wasip2/release/app.wasm";
         }
         Template::Job => {

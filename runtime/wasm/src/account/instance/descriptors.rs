@@ -3,13 +3,18 @@
 //! Each function that opens one first takes it from the container's share. WASI's implementation does not tell when
 //! it closes one, so that number is an upper bound, which a census of the instance's resources lowers: regularly, and
 //! before a refusal.
+//!
+//! The regular census runs in the store's call hook, which cannot see the streams of WASI 0.3. An instance that uses
+//! these therefore has a task in its event loop, which the hook wakes.
 
 use std::any::Any;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sampan_resources::{Lease, Share};
-use wasmtime::StoreContextMut;
+use tokio::sync::Notify;
+use wasmtime::component::Accessor;
+use wasmtime::{AsContextMut as _, StoreContextMut};
 use wasmtime_wasi::p2::bindings::sockets::udp::{IncomingDatagramStream, OutgoingDatagramStream};
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream};
 use wasmtime_wasi::sockets;
@@ -35,12 +40,21 @@ pub(super) struct Descriptors {
     estimated_buffers: u64,
     /// The bytes that the account has for these buffers.
     charged_buffers: u64,
+    /// Wakes the task of [`count_asynchronous_streams`], if the instance has one.
+    full_census: Option<Arc<Notify>>,
 }
 
 impl Descriptors {
     pub(super) fn new(preopens: Lease, share: &Share) -> Self {
         let opened = Arc::new(Mutex::new(share.empty_lease()));
-        Self { preopens, opened, until_census: CENSUS_INTERVAL.0, estimated_buffers: 0, charged_buffers: 0 }
+        Self {
+            preopens,
+            opened,
+            until_census: CENSUS_INTERVAL.0,
+            estimated_buffers: 0,
+            charged_buffers: 0,
+            full_census: None,
+        }
     }
 
     /// Counts a host call.
@@ -122,14 +136,42 @@ impl Census {
     }
 }
 
-/// Counts what an instance has open, and returns the rest to the container's share.
-pub(super) fn census<T: Accounted>(store: &mut StoreContextMut<'_, T>) {
-    let asynchronous = store.concurrent_resource_table().map_or(0, |table| table.iter_mut().count() as u64);
-    let handles = store.data_mut().open_files() as u64;
-    let mut census = Census { handles, streams: asynchronous / ENTRIES_PER_STREAM, ..Census::default() };
-    let (instance, resources) = store.data_mut().accounted();
-    for resource in resources.iter_mut() {
-        census.count(resource);
+/// The census of the call hook. With streams that it cannot count, it returns nothing, and asks for a full one.
+pub(super) fn regular_census<T: Accounted>(guest: &mut T) {
+    let Some(full_census) = &guest.accounted().0.descriptors.full_census else { return census(guest, 0) };
+    full_census.notify_one();
+    census(guest, u64::from(u32::MAX));
+}
+
+fn full_census<T: Accounted>(store: &mut StoreContextMut<'_, T>) {
+    let entries = store.concurrent_resource_table().map_or(0, |table| table.len() as u64);
+    census(store.data_mut(), entries / ENTRIES_PER_STREAM);
+}
+
+/// Makes the instance's censuses count the streams of WASI 0.3. Each function of that version that opens a descriptor calls it.
+pub(crate) fn count_asynchronous_streams<T: Accounted>(
+    store: &mut StoreContextMut<'_, T>,
+) -> wasmtime::Result<()> {
+    let descriptors = &mut store.data_mut().accounted().0.descriptors;
+    if descriptors.full_census.is_some() {
+        return Ok(());
+    }
+    let due = descriptors.full_census.insert(Arc::default()).clone();
+    store.as_context_mut().spawn(async move |accessor: &Accessor<T>| {
+        loop {
+            due.notified().await;
+            accessor.with(|mut access| full_census(&mut access.as_context_mut()));
+        }
+    })?;
+    Ok(())
+}
+
+/// Counts what an instance has open, with at most so many streams of WASI 0.3, and returns the rest to the container's share.
+fn census<T: Accounted>(guest: &mut T, streams: u64) {
+    let mut census = Census { handles: guest.open_files() as u64, streams, ..Census::default() };
+    let (instance, resources) = guest.accounted();
+    for (_, resource) in resources.iter_mut() {
+        census.count(resource.into_entry_mut());
     }
     let descriptors = &mut instance.descriptors;
     let mut opened = descriptors.opened.lock();
@@ -146,7 +188,7 @@ pub(crate) fn reserve_descriptor<T: Accounted>(store: &mut StoreContextMut<'_, T
     if take(store.data_mut()) {
         return true;
     }
-    census(store);
+    full_census(store);
     let is_allowed = take(store.data_mut());
     if !is_allowed {
         store.data_mut().accounted().0.container().report(Shortage::Descriptors);

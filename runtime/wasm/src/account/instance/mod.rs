@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use sampan_resources::Lease;
 use wasmtime::component::ResourceTable;
-use wasmtime::{CallHook, ResourceLimiterAsync, Store, StoreContextMut, Trap};
+use wasmtime::{CallHook, ResourceLimiterAsync, Store, StoreHookState, Trap};
 
-pub(crate) use self::descriptors::reserve_descriptor;
-use self::descriptors::{Descriptors, census};
+use self::descriptors::{Descriptors, regular_census};
+pub(crate) use self::descriptors::{count_asynchronous_streams, reserve_descriptor};
 use self::stack::{PROBE_STEP, Stacks};
 use super::node::ReclaimOutcome;
 use super::{Account, OutOfMemory, Overloaded, Priority, Shortage, Usage};
@@ -462,18 +462,18 @@ impl Drop for Idle {
 /// Makes a store's account act. A store has only one call hook, so `observe` is called from this one.
 pub(crate) fn enforce<T: Accounted>(
     store: &mut Store<T>,
-    mut observe: impl FnMut(&mut StoreContextMut<'_, T>, CallHook) + Send + Sync + 'static,
+    mut observe: impl FnMut(&StoreHookState<'_, T>, CallHook) + Send + Sync + 'static,
 ) {
     // The host copies the arguments of a call before it can count them.
     let largest_call = store.data_mut().accounted().0.account.node.largest_copy();
     store.set_hostcall_fuel(largest_call.min(store.hostcall_fuel()));
     store.limiter_async(|guest| guest.accounted().0);
     store.call_hook(move |mut store, hook| {
-        observe(&mut store, hook);
+        observe(&store, hook);
         let on_stack = 0_u8;
         let here = std::ptr::from_ref(&on_stack).addr();
         match hook {
-            CallHook::ReturningFromHost => return after_host_call(&mut store),
+            CallHook::ReturningFromHost => return after_host_call(store.data_mut()),
             CallHook::CallingHost => return store.data_mut().accounted().0.check_stack(here),
             CallHook::CallingWasm => store.data_mut().accounted().0.stacks.enter(here),
             CallHook::ReturningFromWasm => {}
@@ -483,12 +483,12 @@ pub(crate) fn enforce<T: Accounted>(
 }
 
 #[inline]
-fn after_host_call<T: Accounted>(store: &mut StoreContextMut<'_, T>) -> wasmtime::Result<()> {
-    if store.data_mut().accounted().0.descriptors.is_census_due() {
-        census(store);
-        store.data_mut().accounted().0.check_files()?;
+fn after_host_call<T: Accounted>(guest: &mut T) -> wasmtime::Result<()> {
+    if guest.accounted().0.descriptors.is_census_due() {
+        regular_census(guest);
+        guest.accounted().0.check_files()?;
     }
-    let (instance, _) = store.data_mut().accounted();
+    let (instance, _) = guest.accounted();
     let (added, removed) = instance.descriptors.buffer_change();
     if added + removed == 0 && instance.account.heap.bytes().abs_diff(instance.heap) < ACCOUNTING_STEP_BYTES {
         return Ok(());

@@ -101,7 +101,9 @@ impl Guest {
     }
 
     fn open_handles(&mut self) -> impl Iterator<Item = &Arc<Handle>> {
-        self.table.iter_mut().filter_map(|entry| entry.downcast_ref::<Descriptor>()?.handle())
+        self.table
+            .iter_mut()
+            .filter_map(|(_, entry)| entry.into_entry_mut().downcast_ref::<Descriptor>()?.handle())
     }
 
     fn descriptor(&self, resource: &Receiver) -> wasmtime::Result<Descriptor> {

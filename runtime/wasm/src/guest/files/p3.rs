@@ -23,6 +23,7 @@ use wasmtime_wasi::p3::bindings::filesystem::types::{
 use super::methods::{for_version, method};
 use super::streams::CHUNK;
 use super::{Descriptor, Receiver, method_name, open_at, relative};
+use crate::account::count_asynchronous_streams;
 use crate::fs::lock::DotLocks;
 use crate::fs::{
     FileId, FileKind, LastLink, Listed, Metadata, NewTime, OpenFlags, Position, Times, Timestamp,
@@ -57,10 +58,12 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
         |accessor: &Accessor<Guest>, (this, lookup, path, open, access): Open| {
             Box::pin(async move {
                 let flags = open_flags(lookup, open, access);
-                match accessor
-                    .with(|mut store| open_at(&mut store.as_context_mut(), &this, path, flags))?
-                    .await
-                {
+                let opening = accessor.with(|mut access| {
+                    let mut store = access.as_context_mut();
+                    count_asynchronous_streams(&mut store)?;
+                    open_at(&mut store, &this, path, flags)
+                })?;
+                match opening.await {
                     Ok(opened) => Ok((Ok(accessor.with(|mut store| store.data_mut().table.push(opened))?),)),
                     Err(error) => Ok((Err(code(&error)),)),
                 }
@@ -231,7 +234,7 @@ impl StreamProducer<Guest> for Reader<DirectoryEntry> {
         mut destination: Destination<'a, DirectoryEntry, Self::Buffer>,
         finish: bool,
     ) -> Poll<wasmtime::Result<StreamResult>> {
-        if destination.remaining(&mut store) == Some(0) {
+        if destination.remaining(&mut store)? == Some(0) {
             return Poll::Ready(Ok(StreamResult::Completed));
         }
         self.poll_item(cx, finish, |entry| destination.set_buffer(Some(entry))).map(Ok)
@@ -276,10 +279,10 @@ impl StreamConsumer<Guest> for Writer {
     ) -> Poll<wasmtime::Result<StreamResult>> {
         let this = self.get_mut();
         let mut source = source.as_direct(store);
+        let offered = source.remaining()?;
         let writing = this.writing.get_or_insert_with(|| {
             let file = this.file.clone();
             let position = this.position;
-            let offered = source.remaining();
             let bytes = Bytes::copy_from_slice(offered.get(..CHUNK).unwrap_or(offered));
             async move { file.write(position, bytes).await }.boxed()
         });

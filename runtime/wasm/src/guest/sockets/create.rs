@@ -9,7 +9,7 @@ use wasmtime_wasi::p3::bindings::sockets::types::{self, HostTcpSocket, HostUdpSo
 use wasmtime_wasi::sockets::{SocketAddrUse, WasiSocketsCtx, WasiSocketsCtxView};
 
 use super::{p2, p3};
-use crate::account::{Shortage, reserve_descriptor};
+use crate::account::{Shortage, count_asynchronous_streams, reserve_descriptor};
 use crate::guest::{Guest, P2_VERSION, P3_VERSION};
 use crate::net::PodSocket;
 
@@ -86,6 +86,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     both.func_wrap(
         "[static]tcp-socket.create",
         |mut store: Store<'_>, (family,): (types::IpAddressFamily,)| {
+            count_asynchronous_streams(&mut store)?;
             if !reserve_descriptor(&mut store) {
                 return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
             }
@@ -100,6 +101,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         "[static]udp-socket.create",
         |mut store: Store<'_>, (family,): (types::IpAddressFamily,)| {
             Box::new(async move {
+                count_asynchronous_streams(&mut store)?;
                 if !reserve_descriptor(&mut store) {
                     return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
                 }

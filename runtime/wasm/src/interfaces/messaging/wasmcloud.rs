@@ -107,12 +107,13 @@ impl StreamConsumer<Guest> for BodyCollector {
         _finish: bool,
     ) -> Poll<Result<StreamResult>> {
         let mut source = source.as_direct(store);
-        let length = source.remaining().len();
+        let offered = source.remaining()?;
+        let length = offered.len();
         if self.bytes.len() + length > self.limit {
             self.done = None;
             return Poll::Ready(Ok(StreamResult::Dropped));
         }
-        self.bytes.extend_from_slice(source.remaining());
+        self.bytes.extend_from_slice(offered);
         source.mark_read(length);
         Poll::Ready(Ok(StreamResult::Completed))
     }

@@ -85,7 +85,7 @@ async fn round_trip(
     request: &Request,
     mut rows: Rows,
 ) -> io::Result<(End, Rows)> {
-    let message = postcard::to_stdvec(request).map_err(io::Error::other)?;
+    let message = postcard::to_vec(request).map_err(io::Error::other)?;
     let prefix = u32::try_from(message.len()).map_err(io::Error::other)?.to_le_bytes();
     requests.write([&prefix[..], &message].concat().into()).await;
     // The decoded values take many times the bytes of the smallest ones.

@@ -92,7 +92,7 @@ impl StreamProducer<Guest> for Producer {
         mut destination: Destination<'a, RowResult, Self::Buffer>,
         finish: bool,
     ) -> Poll<Result<StreamResult>> {
-        if destination.remaining(&mut store) == Some(0) {
+        if destination.remaining(&mut store)? == Some(0) {
             return Poll::Ready(Ok(StreamResult::Completed));
         }
         Poll::Ready(match self.0.poll_next_unpin(cx) {

@@ -306,6 +306,20 @@ pub(crate) fn echoes_tcp_p3(address: [u8; 4], port: u16) -> String {
     serves_tcp_p3(address, port, serve)
 }
 
+/// A command of WASI 0.3 that closes each connection, and exits after so many.
+pub(crate) fn closes_tcp_p3(port: u16, connections: u32) -> String {
+    // The count is at 128.
+    let serve = format!(
+        "(loop $next
+          (call $close (i32.load (i32.const 64)))
+          (i32.store (i32.const 128) (i32.add (i32.load (i32.const 128)) (i32.const 1)))
+          (if (i32.eq (i32.load (i32.const 128)) (i32.const {connections})) (then (call $exit (i32.const 0))))
+          (call $accept (local.get $connections) (local.get $waitables))
+          (br $next))"
+    );
+    serves_tcp_p3([0; 4], port, &serve)
+}
+
 fn serves_tcp_p3(address: [u8; 4], port: u16, serve: &str) -> String {
     include_str!("accepts_p3.wat")
         .replace("SERVE", serve)

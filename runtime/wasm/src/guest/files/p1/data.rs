@@ -44,7 +44,10 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
         let offset = call.seek(fd, 0, Whence::Cur).await?;
         call.set(result, offset)
     });
-    define!(linker, fd_filestat_set_size(fd: u32, size: u64), |call| Ok(call.descriptor(fd)?.resize(size).await?));
+    define!(linker, fd_filestat_set_size(fd: u32, size: u64), |call| Ok(call
+        .descriptor(fd)?
+        .resize(size)
+        .await?));
     define!(linker, fd_sync(fd: u32), |call| Ok(call.descriptor(fd)?.sync().await?));
     define!(linker, fd_datasync(fd: u32), |call| Ok(call.descriptor(fd)?.sync_data().await?));
     define!(linker, fd_advise(fd: u32, _: u64, _: u64, _: i32), |call| Ok(call.descriptor(fd)?.advise()?));

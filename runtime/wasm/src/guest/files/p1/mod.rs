@@ -191,7 +191,7 @@ impl<'a> Call<'a> {
 
 /// Defines a function; its body gets the [`Call`].
 macro_rules! define {
-    ($linker:ident, in $module:expr, $name:ident($($argument:tt: $type:ty),*), |$call:ident| $body:expr) => {
+    ($linker:ident, in $module:expr, $name:ident($($argument:tt: $type:ty),* $(,)?), |$call:ident| $body:expr) => {
         $linker.func_wrap_async(
             $module,
             stringify!($name),
@@ -203,7 +203,7 @@ macro_rules! define {
             },
         )?
     };
-    ($linker:ident, $name:ident($($argument:tt: $type:ty),*), |$call:ident| $body:expr) => {
+    ($linker:ident, $name:ident($($argument:tt: $type:ty),* $(,)?), |$call:ident| $body:expr) => {
         define!($linker, in super::MODULE, $name($($argument: $type),*), |$call| $body)
     };
 }

@@ -28,19 +28,35 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
         let metadata = directory.stat_at(path, last_link(lookup)?).await?;
         call.set(result, filestat(&metadata))
     });
-    define!(linker, path_filestat_set_times(fd: u32, lookup: i32, path: u32, length: u32, accessed: u64, modified: u64, flags: i32), |call| {
-        let (directory, path) = call.path(fd, path, length)?;
-        let last = last_link(lookup)?;
-        let times = times(accessed, modified, flags)?;
-        Ok(directory.run(move |parent| parent.set_times_at(&path, last, times)).await?)
-    });
-    define!(linker, path_readlink(fd: u32, path: u32, length: u32, buffer: u32, size: u32, result: u32), |call| {
-        let (directory, path) = call.path(fd, path, length)?;
-        let content = directory.read_link(path).await?;
-        let fitting = content.as_bytes().get(..size as usize).unwrap_or(content.as_bytes());
-        call.set_bytes(buffer, fitting)?;
-        call.set_count(result, fitting.len())
-    });
+    define!(
+        linker,
+        path_filestat_set_times(
+            fd: u32,
+            lookup: i32,
+            path: u32,
+            length: u32,
+            accessed: u64,
+            modified: u64,
+            flags: i32,
+        ),
+        |call| {
+            let (directory, path) = call.path(fd, path, length)?;
+            let last = last_link(lookup)?;
+            let times = times(accessed, modified, flags)?;
+            Ok(directory.run(move |parent| parent.set_times_at(&path, last, times)).await?)
+        }
+    );
+    define!(
+        linker,
+        path_readlink(fd: u32, path: u32, length: u32, buffer: u32, size: u32, result: u32),
+        |call| {
+            let (directory, path) = call.path(fd, path, length)?;
+            let content = directory.read_link(path).await?;
+            let fitting = content.as_bytes().get(..size as usize).unwrap_or(content.as_bytes());
+            call.set_bytes(buffer, fitting)?;
+            call.set_count(result, fitting.len())
+        }
+    );
     define_names(linker)
 }
 
@@ -60,22 +76,34 @@ fn define_names(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
         let (directory, path) = call.path(fd, path, length)?;
         Ok(directory.run(move |parent| parent.remove_file(&path)).await?)
     });
-    define!(linker, path_symlink(content: u32, content_length: u32, fd: u32, path: u32, length: u32), |call| {
-        let content = call.string(content, content_length)?;
-        let (directory, path) = call.path(fd, path, length)?;
-        Ok(directory.run(move |parent| parent.symlink(&content, &path)).await?)
-    });
-    define!(linker, path_rename(fd: u32, path: u32, length: u32, to: u32, new: u32, new_length: u32), |call| {
-        let (directory, path) = call.path(fd, path, length)?;
-        let (to, new) = call.path(to, new, new_length)?;
-        Ok(directory.run(move |parent| parent.rename(&path, &to, &new)).await?)
-    });
-    define!(linker, path_link(fd: u32, lookup: i32, path: u32, length: u32, to: u32, new: u32, new_length: u32), |call| {
-        let (directory, path) = call.path(fd, path, length)?;
-        let (to, new) = call.path(to, new, new_length)?;
-        let last = last_link(lookup)?;
-        Ok(directory.run(move |parent| parent.link(&path, last, &to, &new)).await?)
-    });
+    define!(
+        linker,
+        path_symlink(content: u32, content_length: u32, fd: u32, path: u32, length: u32),
+        |call| {
+            let content = call.string(content, content_length)?;
+            let (directory, path) = call.path(fd, path, length)?;
+            Ok(directory.run(move |parent| parent.symlink(&content, &path)).await?)
+        }
+    );
+    define!(
+        linker,
+        path_rename(fd: u32, path: u32, length: u32, to: u32, new: u32, new_length: u32),
+        |call| {
+            let (directory, path) = call.path(fd, path, length)?;
+            let (to, new) = call.path(to, new, new_length)?;
+            Ok(directory.run(move |parent| parent.rename(&path, &to, &new)).await?)
+        }
+    );
+    define!(
+        linker,
+        path_link(fd: u32, lookup: i32, path: u32, length: u32, to: u32, new: u32, new_length: u32),
+        |call| {
+            let (directory, path) = call.path(fd, path, length)?;
+            let (to, new) = call.path(to, new, new_length)?;
+            let last = last_link(lookup)?;
+            Ok(directory.run(move |parent| parent.link(&path, last, &to, &new)).await?)
+        }
+    );
     Ok(())
 }
 

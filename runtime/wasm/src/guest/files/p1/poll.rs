@@ -33,7 +33,9 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
         }
         let ready = first_ready(waits).await;
         let count = ready.len();
-        for (event, place) in ready.into_iter().zip(GuestPtr::<[Event]>::new((events, u32::try_from(count)?)).iter()) {
+        for (event, place) in
+            ready.into_iter().zip(GuestPtr::<[Event]>::new((events, u32::try_from(count)?)).iter())
+        {
             call.memory.write(place?, event)?;
         }
         call.set_count(result, count)
