@@ -7,8 +7,9 @@ out=${OUT:-$PWD/dist}
 env=$(../tools/wasm-target.sh)
 eval "$env"
 
-# A stack of 128 KiB instead of 1 MiB keeps instances small. The modules contain no paths of this machine.
-export RUSTFLAGS="-C link-arg=-zstack-size=131072 --remap-path-prefix=$PWD=/modules --remap-path-prefix=$(dirname "$PWD")/sdk=/sdk --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo"
+# A stack of 128 KiB instead of 1 MiB keeps instances small, and SHA-2 without unrolled loops keeps modules small. The modules
+# contain no paths of this machine.
+export RUSTFLAGS="-C link-arg=-zstack-size=131072 --cfg sha2_backend_soft=\"compact\" --remap-path-prefix=$PWD=/modules --remap-path-prefix=$(dirname "$PWD")/sdk=/sdk --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo"
 
 # build GUEST TARGET FILE
 build() {

@@ -146,12 +146,8 @@ done
     cargo build -q --release -Zbuild-std=std,panic_abort "${wanted[@]}" >&2
 )
 for target in $targets; do
-  for library in "$work/std/target/$target/release/deps/"lib*.rlib; do
-    case $library in
-      */libstd_build-*) ;;
-      *) cp "$library" "$root/lib/rustlib/$target/lib/" ;;
-    esac
-  done
+  find "$work/std/target/$target" \( -name 'lib*.rlib' -o -name 'lib*.rmeta' \) ! -name 'libstd_build*' \
+    -exec cp -t "$root/lib/rustlib/$target/lib/" {} +
 done
 has_all "$dir/rustc" || fail "the standard library did not land in $root"
 date +%s >"$dir/id"

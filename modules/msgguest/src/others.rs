@@ -58,6 +58,6 @@ impl handler::Guest for Component {
 /// Makes a call with a stream, and writes the bytes to that stream meanwhile.
 async fn streaming<F: Future>(bytes: Vec<u8>, call: impl FnOnce(StreamReader<u8>) -> F) -> F::Output {
     let (mut writer, reader) = wit_stream::new();
-    wit_bindgen::spawn(async move { drop(writer.write_all(bytes).await) });
+    wit_bindgen::spawn_local(async move { drop(writer.write_all(bytes).await) });
     call(reader).await
 }

@@ -74,14 +74,14 @@ struct Page {
 impl Page {
     fn add(&mut self, row: &[Value]) -> io::Result<()> {
         self.values += row.len() as u64;
-        postcard::to_io(row, &mut self.rows).map(drop).map_err(io::Error::other)
+        postcard::to_extend(row, &mut self.rows).map_err(io::Error::other)
     }
 
     /// Sends the rows, and begins anew.
     fn send(&mut self, end: Option<End>) -> io::Result<()> {
         let is_write = self.is_write;
         let Self { rows, values, .. } = std::mem::replace(self, Self { is_write, ..Self::default() });
-        let response = postcard::to_stdvec(&Response { values, is_write, end }).map_err(io::Error::other)?;
+        let response = postcard::to_vec(&Response { values, is_write, end }).map_err(io::Error::other)?;
         let length = u32::try_from(response.len() + rows.len()).map_err(io::Error::other)?;
         let mut output = io::stdout().lock();
         output.write_all(&[&length.to_le_bytes()[..], &response, &rows].concat())?;

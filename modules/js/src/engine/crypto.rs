@@ -1,8 +1,8 @@
 //! The hashes and random bytes below `web/crypto.js`.
 
 use hmac::digest::Digest;
-use hmac::digest::core_api::BlockSizeUser;
-use hmac::{Mac as _, SimpleHmac};
+use hmac::digest::block_api::BlockSizeUser;
+use hmac::{KeyInit as _, Mac as _, SimpleHmac};
 use sha1::Sha1;
 use sha2::{Sha256, Sha384, Sha512};
 
