@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use super::{Bench, draw, per_call};
 use crate::http_load::wait_for_address;
@@ -15,6 +15,7 @@ use crate::{process, wrk};
 
 const HELLO: &[u8] = include_bytes!("../../../../modules/dist/hello-http.wasm");
 const TEXT_HANDLER: &str = include_str!("../../../wasm/tests/all/text/handler.wat");
+const TEXT_HANDLER_P3: &str = include_str!("../../../wasm/tests/all/text/handler_p3.wat");
 /// How many requests a pod's instance serves if it is reused.
 const MAX_REUSE: usize = 1000;
 /// How many seconds each server is loaded, in turns with its peer.
@@ -47,8 +48,9 @@ const REUSED: Case = Case {
     aim: "0.7",
     has_ingress: true,
 };
-const CASES: [Case; 4] = [
+const CASES: [Case; 5] = [
     REUSED,
+    Case { what: "a small request, WASI 0.3", module: "p3", aim: "—", has_ingress: false, ..REUSED },
     Case { what: "a request with a new instance", uses: 1, aim: "0.4", has_ingress: false, ..REUSED },
     Case {
         what: "a request that lists and reads files",
@@ -60,27 +62,37 @@ const CASES: [Case; 4] = [
     Case { what: "a streamed response of about 1 MiB", module: "writes", aim: "0.5", ..REUSED },
 ];
 
-/// A process, and a URL that it serves.
-type Server<'a> = (u32, &'a str);
+/// The processes that serve a URL, and that URL.
+type Server<'a> = (&'a [u32], &'a str);
 
 pub(super) async fn handlers(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     prepare(bench)?;
     for (number, case) in CASES.iter().enumerate() {
-        let [direct, through_ingress, through_proxy] =
-            ["/ wasmtime serve", "through the Ingress / direct", "through the proxy / HAProxy"]
-                .map(|way| format!("{} {way}", case.what));
+        let ways = [
+            "/ wasmtime serve",
+            "through the Ingress / direct",
+            "through the Ingress with TLS / HAProxy",
+            "through the proxy / HAProxy",
+        ];
+        let [direct, through_ingress, with_tls, through_proxy] =
+            ways.map(|way| format!("{} {way}", case.what));
         let name = format!("case-{number}");
-        let pod = format!("http://{}{}", case.start_pod(bench, &name).await?, case.path);
-        let node = bench.node.id();
+        let pod_address = case.start_pod(bench, &name).await?;
+        let pod = format!("http://{pod_address}{}", case.path);
+        let node = &[bench.node.id()];
         let address = SocketAddr::new(own_address(bench).await?, process::free_address()?.port());
         let peer = process::listening(&mut case.serve_command(bench, address), address).await?;
         if bench.wants(&direct) {
             let peer_url = format!("http://{address}{}", case.path);
-            compare(bench, direct, (node, &pod), (peer.id().unwrap_or(0), &peer_url), case.aim)?;
+            compare(bench, direct, (node, &pod), (&[peer.id().unwrap_or(0)], &peer_url), case.aim)?;
         }
-        if case.has_ingress && bench.wants(&through_ingress) {
-            let url = expose(bench, &name, case.path).await?;
-            compare(bench, through_ingress, (node, &url), (node, &pod), "1.3")?;
+        if case.has_ingress && (bench.wants(&through_ingress) || bench.wants(&with_tls)) {
+            let [http, https] = expose(bench, &name, case.path).await?;
+            compare(bench, through_ingress, (node, &http), (node, &pod), "1.3")?;
+            let certificate = format!("ssl crt {}", bench.path("data/runtime/ingress/default.pem"));
+            let (haproxy, front) = start_haproxy(bench, "http", &certificate, pod_address).await?;
+            let both = [bench.node.id(), haproxy.id().unwrap_or(0)];
+            compare(bench, with_tls, (node, &https), (&both, &format!("https://{front}{}", case.path)), "—")?;
         }
         if case.has_ingress && bench.wants(&through_proxy) {
             beside_haproxy(bench, through_proxy, &name, address, case.path).await?;
@@ -119,9 +131,10 @@ pub(super) async fn outgoing(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 /// Creates the modules, their images, and the directories that they read.
 fn prepare(bench: &Bench<'_>) -> Result<(), BenchError> {
     let handle = format!("(call $zeros (local.get $in) (local.get $out) (i32.const {}))", draw(200..300));
-    let writes = wat::parse_str(TEXT_HANDLER.replace("HANDLE", &handle));
-    let writes = writes.map_err(|error| BenchError::Failed(error.to_string()))?;
-    for (name, module) in [("hello", HELLO), ("writes", writes.as_slice())] {
+    let assemble = |text: String| wat::parse_str(text).map_err(|error| BenchError::Failed(error.to_string()));
+    let writes = assemble(TEXT_HANDLER.replace("HANDLE", &handle))?;
+    let p3 = assemble(TEXT_HANDLER_P3.replace("HANDLE", "(global.set $count (i32.const 0)) (call $answer)"))?;
+    for (name, module) in [("hello", HELLO), ("writes", &writes), ("p3", &p3)] {
         let file = bench.work.join(format!("{name}.wasm"));
         std::fs::write(&file, module)?;
         process::import_image(
@@ -143,11 +156,12 @@ fn compare(
     peer: Server<'_>,
     aim: &'static str,
 ) -> Result<(), BenchError> {
-    let load = |(server, url): Server<'_>| -> Result<f64, BenchError> {
-        let before = process::cpu(server)?;
+    let load = |(processes, url): Server<'_>| -> Result<f64, BenchError> {
+        let cpu = || processes.iter().map(|id| process::cpu(*id)).sum::<Result<Duration, _>>();
+        let before = cpu()?;
         let begun = Instant::now();
         let rate = wrk::rate(&[], 1, &[url])?;
-        Ok((process::cpu(server)? - before).div_duration_f64(begun.elapsed()) / rate)
+        Ok((cpu()? - before).div_duration_f64(begun.elapsed()) / rate)
     };
     let rounds =
         (0..=ROUNDS).map(|_| Ok((load(own)?, load(peer)?))).collect::<Result<Vec<_>, BenchError>>()?;
@@ -157,8 +171,8 @@ fn compare(
     Ok(())
 }
 
-/// Gives a pod a Service and an Ingress, and returns the URL there.
-async fn expose(bench: &Bench<'_>, name: &str, path: &str) -> Result<String, BenchError> {
+/// Gives a pod a Service and an Ingress, and returns its URLs there for HTTP and for HTTPS.
+async fn expose(bench: &Bench<'_>, name: &str, path: &str) -> Result<[String; 2], BenchError> {
     let service =
         json!({"metadata": {"name": name}, "spec": {"selector": {"case": name}, "ports": [{"port": 8080}]}});
     bench.create("/api/v1", "services", &service).await?;
@@ -170,9 +184,10 @@ async fn expose(bench: &Bench<'_>, name: &str, path: &str) -> Result<String, Ben
     bench.create("/apis/networking.k8s.io/v1", "ingresses", &ingress).await?;
     // The previous case's route answers until the node has heard of this one.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let url = format!("http://{}:{}{path}", own_address(bench).await?, bench.ingress_port);
+    let (node, [http, https]) = (own_address(bench).await?, bench.ingress_ports);
+    let url = format!("http://{node}:{http}{path}");
     await_response(&url).await?;
-    Ok(url)
+    Ok([url, format!("https://{node}:{https}{path}")])
 }
 
 /// Compares a Service whose endpoint is a server of the machine with HAProxy in front of that server.
@@ -197,17 +212,26 @@ async fn beside_haproxy(
     let url = format!("http://{address}:8080{path}");
     await_response(&url).await?;
 
+    let (haproxy, front) = start_haproxy(bench, "tcp", "", backend).await?;
+    let (node, haproxy) = ([bench.node.id()], [haproxy.id().unwrap_or(0)]);
+    compare(bench, what, (&node, &url), (&haproxy, &format!("http://{front}{path}")), "—")
+}
+
+/// Starts HAProxy in front of a server, with these options for its listener. Returns it with its address.
+async fn start_haproxy(
+    bench: &Bench<'_>,
+    mode: &str,
+    options: &str,
+    backend: SocketAddr,
+) -> Result<(Child, SocketAddr), BenchError> {
     let front = process::free_address()?;
     let timeouts = "timeout connect 5s\n timeout client 1m\n timeout server 1m";
     let settings = format!(
-        "global\n maxconn 100\nlisten bench\n mode tcp\n {timeouts}\n bind {front}\n server one {backend}\n"
+        "global\n maxconn 100\nlisten bench\n mode {mode}\n {timeouts}\n bind {front} {options}\n server one {backend}\n"
     );
-    std::fs::write(bench.path("haproxy.cfg"), settings)?;
-    let haproxy =
-        process::listening(Command::new("haproxy").args(["-db", "-f", &bench.path("haproxy.cfg")]), front)
-            .await?;
-    let node = bench.node.id();
-    compare(bench, what, (node, &url), (haproxy.id().unwrap_or(0), &format!("http://{front}{path}")), "—")
+    let file = bench.path("haproxy.cfg");
+    std::fs::write(&file, settings)?;
+    Ok((process::listening(Command::new("haproxy").args(["-db", "-f", &file]), front).await?, front))
 }
 
 /// The node's own address.

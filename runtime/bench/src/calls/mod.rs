@@ -36,7 +36,8 @@ struct Bench<'a> {
     options: Options<'a>,
     node: NodeProcess,
     client: kube::Client,
-    ingress_port: u16,
+    /// The Ingress's ports for HTTP and for HTTPS.
+    ingress_ports: [u16; 2],
     work: PathBuf,
     /// The sizes of a small and of a large input, in bytes.
     sizes: [usize; 2],
@@ -54,14 +55,15 @@ struct Row {
 pub(crate) async fn run(options: Options<'_>) -> Result<(), BenchError> {
     let directory = tempfile::tempdir()?;
     let work = directory.path().to_owned();
-    let ingress_port = process::free_address()?.port();
-    let arguments = ["--max-pods=250", "--no-logs", &format!("--ingress-http-port={ingress_port}")];
+    let ingress_ports @ [http, https] = [process::free_address()?.port(), process::free_address()?.port()];
+    let (http, https) = (format!("--ingress-http-port={http}"), format!("--ingress-https-port={https}"));
+    let arguments = ["--max-pods=250", "--no-logs", &http, &https];
     let mut node = NodeProcess::spawn_with(options.sampan, &work.join("data"), &arguments)?;
     node.wait_ready().await?;
     node.wait_account().await?;
     let client = node.client().await?;
     let sizes = [draw(32..256), draw(32_000..64_000)];
-    let mut bench = Bench { options, node, client, ingress_port, work, sizes, rows: Vec::new() };
+    let mut bench = Bench { options, node, client, ingress_ports, work, sizes, rows: Vec::new() };
 
     guests::wasi(&mut bench).await?;
     guests::interfaces(&mut bench).await?;
