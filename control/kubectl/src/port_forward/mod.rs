@@ -1,9 +1,8 @@
 //! `port-forward`: listens on local ports, and forwards their connections to a pod until that is gone.
-//!
-//! Each connection gets a connection to the server of its own, so that a slow one does not hold up the others.
 
 mod connection;
 mod ports;
+mod tunnel;
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -18,6 +17,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::signal::unix::SignalKind;
 
 use self::ports::{Address, Mapping};
+use self::tunnel::Tunnels;
 use crate::args::PortForwardArgs;
 use crate::error::Error;
 use crate::pods::{self, Found, Purpose};
@@ -53,8 +53,7 @@ pub(crate) async fn run(session: &Session, args: &PortForwardArgs) -> Result<(),
         listeners.extend(listen(ports::resolve(argument, &pod, service.as_ref())?, &addresses)?);
     }
     let path = pods::path(&pod)?;
-    // A missing permission is reported now, and not at the first connection.
-    drop(connection::open(session, &path).await?);
+    let tunnels = Tunnels::open(session, &path).await?;
     let mut interrupt = terminal::listen(SignalKind::interrupt())?;
     for Listener { local, remote, .. } in &listeners {
         output::progress(&format!("Forwarding from {local} -> {remote}"));
@@ -64,7 +63,7 @@ pub(crate) async fn run(session: &Session, args: &PortForwardArgs) -> Result<(),
         tokio::select! {
             (client, listener) = accept(&listeners) => {
                 output::progress(&format!("Handling connection for {}", listener.local.port()));
-                connections.push(forward(session, &path, client, listener));
+                connections.push(forward(&tunnels, client, listener));
             }
             Some(()) = connections.next() => {}
             error = &mut gone => break error,
@@ -132,8 +131,8 @@ async fn accept(listeners: &[Listener]) -> (TcpStream, &Listener) {
 }
 
 /// Forwards one connection. Its failure is printed, and ends nothing else.
-async fn forward(session: &Session, pod: &str, client: TcpStream, listener: &Listener) {
-    if let Err(error) = Box::pin(connection::forward(session, pod, client, listener.remote)).await {
+async fn forward(tunnels: &Tunnels<'_>, client: TcpStream, listener: &Listener) {
+    if let Err(error) = Box::pin(connection::forward(tunnels, client, listener.remote)).await {
         output::notice(&format!("Forwarding {} -> {}: {error}", listener.local.port(), listener.remote));
     }
 }

@@ -77,14 +77,17 @@ fn exec_and_forward_without_kubectl(cluster: &Cluster) {
     let address =
         line.strip_prefix("Forwarding from ").and_then(|rest| rest.strip_suffix(" -> 7007")).unwrap();
     // The guest serves one connection at a time, and ends it when its input ends.
-    let clients = ["one", "two", "three"].map(|word| {
+    let send = |word: &'static str| {
         let mut client = TcpStream::connect(address).unwrap();
         client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         client.write_all(word.as_bytes()).unwrap();
         client.shutdown(Shutdown::Write).unwrap();
         (word, client)
-    });
-    for (word, mut client) in clients {
+    };
+    let at_once = ["one", "two", "three"].map(send);
+    // These use the connections to the server that the others have left.
+    let in_turn = ["four", "five", "six"].into_iter().map(send);
+    for (word, mut client) in at_once.into_iter().chain(in_turn) {
         let mut echo = String::new();
         client.read_to_string(&mut echo).unwrap();
         assert_eq!(echo, word);
