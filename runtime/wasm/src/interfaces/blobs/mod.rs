@@ -116,7 +116,7 @@ impl Guest {
         work: impl FnOnce(Bucket) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let bucket = Bucket::new(self.container(), name)?;
-        self.container().threads.run(move || work(bucket)).await
+        self.launch.blocking(move |_| work(bucket)).await
     }
 
     /// Runs an operation on an open bucket.
@@ -126,7 +126,7 @@ impl Guest {
         work: impl FnOnce(Bucket) -> io::Result<T> + Send + 'static,
     ) -> WitResult<T> {
         let bucket = self.table().get(bucket)?.clone();
-        Ok(self.container().threads.run(move || work(bucket)).await.map_err(wit_error))
+        Ok(self.launch.blocking(move |_| work(bucket)).await.map_err(wit_error))
     }
 }
 
