@@ -8,10 +8,7 @@ use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock};
 
-use wasmtime::{
-    Config, Engine, InstanceAllocationStrategy, ModuleVersionStrategy, PoolingAllocationConfig,
-    WasmBacktraceDetails,
-};
+use wasmtime::{Config, Engine, InstanceAllocationStrategy, PoolingAllocationConfig, WasmBacktraceDetails};
 
 use crate::compilers::{self, HAS_COMPILERS};
 use crate::layout::Layout;
@@ -61,9 +58,6 @@ pub fn config(class: EngineClass) -> Config {
 /// The settings on which compiled code depends. `reservation` is the address space of a linear memory, if it is bounded.
 pub(crate) fn config_with(class: EngineClass, reservation: Option<u64>) -> Config {
     let mut config = Config::new();
-    // By default wasmtime loads the code of any release with its major version. But patch releases mend the compiler, and
-    // change how its code calls the host. This fails only for a version of more than 255 bytes.
-    drop(config.module_version(ModuleVersionStrategy::Custom(wasmtime_environ::VERSION.to_owned())));
     // At the yield points that fuel causes, a guest can be throttled, descheduled and ended.
     // Epochs would need a thread that ticks, and both together cost half as much again as either.
     config.consume_fuel(true);

@@ -206,10 +206,11 @@ mod tests {
             store.adopt_code(&image.module.digest, &file).await
         };
 
-        // The code in the bundles of sampan 0.5 names only wasmtime's major version.
-        let mut earlier = config(EngineClass::Command);
-        earlier.module_version(wasmtime::ModuleVersionStrategy::WasmtimeVersion).unwrap();
-        let refused = adopt(&earlier).await.unwrap_err();
+        let mut patched = config(EngineClass::Command);
+        let (minor, patch) = wasmtime_environ::VERSION.rsplit_once('.').unwrap();
+        let other = format!("{minor}.{}", patch.parse::<u32>().unwrap() + 1);
+        patched.module_version(wasmtime::ModuleVersionStrategy::Custom(other)).unwrap();
+        let refused = adopt(&patched).await.unwrap_err();
         assert!(matches!(&refused, ArtifactError::Incompatible(why) if why.contains("version")), "{refused}");
         adopt(&config(EngineClass::Command)).await.unwrap();
     }
