@@ -114,7 +114,7 @@ pub fn detect(bytes: &[u8]) -> Result<Flavor, Unrunnable> {
             why: "it has a shared memory".to_owned(),
         });
     }
-    shape::catch_panic(|| validate(bytes))?.map_err(invalid)?;
+    validate(bytes).map_err(invalid)?;
     outline.flavor()
 }
 
@@ -150,14 +150,14 @@ pub fn is_synchronous(bytes: &[u8]) -> bool {
             || name.starts_with("fermyon:")
             || !name.contains(':')
     };
-    let is_valid = || {
+    let mut is_valid = || {
         Parser::new(0)
             .parse_all(bytes)
             .all(|payload| payload.is_ok_and(|payload| validator.payload(&payload).is_ok()))
     };
     ModuleSummary::read(bytes).is_ok_and(|outline| outline.interfaces.iter().all(is_plain))
         && shape::check(bytes).is_ok()
-        && shape::catch_panic(is_valid) == Ok(true)
+        && is_valid()
 }
 
 /// Whether a module, or one inside a component, has a custom section `sampan.reuse`: its author states that an instance

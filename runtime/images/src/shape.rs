@@ -1,9 +1,6 @@
 //! Refuses the modules that would make `wasmparser` end the process, before it reads their types.
 //!
-//! It reserves memory for as many items as a module claims, which can be more than a small machine has. And it reads nested
-//! types by recursion, without a limit. What can be found only by validating is left to [`catch_panic`].
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
+//! It reserves memory for as many items as a module claims, which can be more than a small machine has.
 
 use wasmparser::{
     BinaryReader, ComponentType, ComponentTypeDeclaration, CoreType, ModuleTypeDeclaration, Parser, Payload,
@@ -47,12 +44,6 @@ pub(crate) fn check(bytes: &[u8]) -> Result<(), Unrunnable> {
         Err(Stop::Refused(why)) => Err(Unrunnable::Invalid(why)),
         Ok(()) | Err(Stop::Malformed) => Ok(()),
     }
-}
-
-/// Runs a validation. The validator panics where 128 types or instances each refer to the one before.
-pub(crate) fn catch_panic<T>(validate: impl FnOnce() -> T) -> Result<T, Unrunnable> {
-    let why = "the validator has failed, as it does for types that are nested too deeply";
-    catch_unwind(AssertUnwindSafe(validate)).map_err(|_| Unrunnable::Invalid(why.to_owned()))
 }
 
 fn check_parts(bytes: &[u8]) -> Result<(), Stop> {
@@ -225,7 +216,9 @@ mod tests {
 
     #[test]
     fn a_chain_of_instances_that_is_too_long_for_the_validator_is_refused() {
-        for (length, expected) in [(127, "exports neither"), (128, "nested too deeply")] {
+        for (length, expected) in
+            [(100, "exports neither"), (101, "nesting is too deep"), (200, "nesting is too deep")]
+        {
             let mut text = "(component (instance)".to_owned();
             for index in 0..length - 1 {
                 text.push_str(&format!("(instance (export \"a\" (instance {index})))"));
@@ -233,7 +226,7 @@ mod tests {
             let bytes = wat::parse_str(text + ")").unwrap();
             let error = detect(&bytes).unwrap_err().to_string();
             assert!(error.contains(expected), "{length}: {error}");
-            assert_eq!(is_synchronous(&bytes), length == 127);
+            assert_eq!(is_synchronous(&bytes), length == 100);
         }
     }
 

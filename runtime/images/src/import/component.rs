@@ -185,7 +185,7 @@ fn componentize(module: &[u8]) -> Result<Vec<u8>, ImportError> {
             shape::check(embedded_component(section.data()).unwrap_or_default())?;
         }
     }
-    let decoded = shape::catch_panic(|| wit_component::metadata::decode(module))?;
+    let decoded = wit_component::metadata::decode(module);
     let encoded = decoded.and_then(|(_, types)| {
         let has_exports =
             types.resolve.worlds.get(types.world).is_some_and(|world| !world.exports.is_empty());
@@ -249,14 +249,14 @@ mod tests {
     }
 
     #[test]
-    fn a_component_type_that_makes_the_validator_panic_is_refused() {
+    fn a_component_type_that_is_nested_too_deeply_is_refused() {
         let chain = (0..128).map(|index| format!("(instance (export \"a\" (instance {index})))"));
         let component = wat::parse_str(format!("(component (instance) {})", chain.collect::<String>()));
         let escaped: Vec<_> = component.unwrap().iter().map(|byte| format!("\\{byte:02x}")).collect();
         let section = format!(r#"(@custom "{TYPE_SECTION}" "{}")"#, escaped.concat());
         let module = wat::parse_str(format!("(module {IMPORT} {section})")).unwrap();
         let error = outcome(&module).unwrap_err();
-        assert!(error.contains("nested too deeply"), "{error}");
+        assert!(error.contains("nesting is too deep"), "{error}");
     }
 
     #[test]
