@@ -74,8 +74,8 @@ pub(crate) struct Guest {
     pub account: InstanceAccount,
     /// Keeps the addresses of its sockets open.
     pub ports: sampan_resources::ports::Owner,
-    /// The TCP ports on which it has listened.
-    pub listening_ports: sockets::ListeningPorts,
+    /// The TCP ports on which it has listened through WASI 0.3. They identify the sockets that it has accepted.
+    pub listening_ports: std::collections::BTreeSet<u16>,
     /// The states of its sockets.
     socket_states: sockets::SocketStates,
     /// Its accepted connections of WASI 0.3, by the numbers of their sockets.

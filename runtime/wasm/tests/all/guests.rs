@@ -271,7 +271,8 @@ async fn a_connection_that_was_reset_in_the_backlog_does_not_abort_the_server() 
     drop((second, first));
     let code = node.ended(&id).await.code;
     let log = node.log(&id).await;
-    assert!(log.iter().any(|(_, line)| line == "connection from 0.0.0.0"), "{code}: {log:?}");
+    let connections = log.iter().filter(|(_, line)| line == "connection from 127.0.0.1");
+    assert_eq!(connections.count(), 2, "{code}: {log:?}");
     assert_ne!(code, 134, "{log:?}");
 }
 

@@ -235,12 +235,14 @@ async fn a_pod_knows_itself_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reset_connection_has_the_unspecified_address_in_wasi_0_3() {
+async fn a_reset_connection_keeps_its_remote_address_in_wasi_0_3() {
     let node = Node::new();
     let pod = node.pod("127.42.6.78").await;
     let id = pod.start(container(&node.image(Flavor::CommandP3, &text::accepts_tcp_p3(18094)))).await;
+    // The guest waits for the second connection before it looks at the first.
     connect("127.42.6.78:18094").await.set_zero_linger().unwrap();
-    assert_eq!(node.ended(&id).await.code, 0);
+    let _second = connect("127.42.6.78:18094").await;
+    assert_eq!(node.ended(&id).await.code, 127);
 }
 
 /// Connects as soon as a guest listens.

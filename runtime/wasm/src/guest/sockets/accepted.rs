@@ -1,6 +1,8 @@
 //! Counts the connections that a guest of WASI 0.3 has accepted as [exchanges](crate::net::exchanges). wasmtime has no hook
 //! for accepting, so one counts from when the guest first receives or sends on it, until it drops the socket.
 
+use std::net::SocketAddr;
+
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Access, Linker, Resource, ResourceType, StreamReader};
 use wasmtime_wasi::p3::bindings::sockets::types::{HostTcpSocket, HostTcpSocketWithStore};
@@ -14,7 +16,7 @@ type Store<'a> = StoreContextMut<'a, Guest>;
 fn record_use<'a>(mut store: Store<'a>, socket: &Resource<TcpSocket>) -> Access<'a, Guest, WasiSockets> {
     let guest = store.data_mut();
     let local = HostTcpSocket::get_local_address(&mut guest.sockets(), borrow(socket));
-    if local.is_ok_and(|local| guest.listening_ports.contains(local.into())) {
+    if local.is_ok_and(|local| guest.listening_ports.contains(&SocketAddr::from(local).port())) {
         let exchange = guest.container().exchanges.begin();
         guest.accepted.insert(socket.rep(), exchange);
     }

@@ -4,7 +4,6 @@ mod accepted;
 mod create;
 mod p2;
 mod p3;
-mod reset;
 mod states;
 mod traffic;
 
@@ -15,7 +14,6 @@ use wasmtime::component::{Linker, Resource};
 use super::Guest;
 use crate::net::Transport;
 
-pub(crate) use reset::ListeningPorts;
 pub(crate) use states::SocketStates;
 
 /// Replaces the standard functions for sockets and names by the pod's.

@@ -18,7 +18,7 @@ use wasmtime_wasi::p2::bindings::sockets::udp::{
 use wasmtime_wasi::p2::{DynPollable, Pollable, SocketError, TcpSocket, UdpSocket, subscribe};
 use wasmtime_wasi::sockets::WasiSocketsView as _;
 
-use super::{after_bind, reset};
+use super::after_bind;
 use crate::guest::{Guest, P2_VERSION, borrow};
 use crate::net::{ResolveError, Transport};
 
@@ -52,7 +52,7 @@ fn addresses<S: 'static>(
         &format!("[method]{kind}.local-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let peer = remote(guest, borrow(&this)).ok().filter(|peer| !reset::is_substitute((*peer).into()));
+            let peer = remote(guest, borrow(&this)).ok();
             let bound = local(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
             lower(bound.map(|bound| {
@@ -72,21 +72,6 @@ fn addresses<S: 'static>(
             }))
         },
     )
-}
-
-/// The remote address of a TCP socket; see [`reset`].
-fn tcp_peer(guest: &mut Guest, this: Resource<TcpSocket>) -> Result<IpSocketAddress, SocketError> {
-    let mut sockets = guest.sockets();
-    let error = match HostTcpSocket::remote_address(&mut sockets, borrow(&this)) {
-        Ok(peer) => return Ok(peer),
-        Err(error) => error,
-    };
-    if HostTcpSocket::is_listening(&mut sockets, borrow(&this)).map_err(SocketError::trap)? {
-        return Err(error);
-    }
-    let local = HostTcpSocket::local_address(&mut sockets, this).ok();
-    let substitute = local.and_then(|local| guest.listening_ports.substitute_peer(local.into()));
-    substitute.map(IpSocketAddress::from).ok_or(error)
 }
 
 /// The address that a socket gets for the address that its pod may bind.
@@ -131,13 +116,6 @@ async fn bind_udp(
     };
     after_bind(guest, &this, named, target, bound.map(SocketAddr::from), Transport::Udp);
     result
-}
-
-fn finish_listen(guest: &mut Guest, this: Resource<TcpSocket>) -> Result<(), SocketError> {
-    HostTcpSocket::finish_listen(&mut guest.sockets(), borrow(&this))?;
-    let local = HostTcpSocket::local_address(&mut guest.sockets(), this)?;
-    guest.listening_ports.insert(local.into());
-    Ok(())
 }
 
 async fn connect(
@@ -210,18 +188,12 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         &mut tcp,
         ("tcp-socket", Transport::Tcp),
         |guest, this| HostTcpSocket::local_address(&mut guest.sockets(), this),
-        tcp_peer,
+        |guest, this| HostTcpSocket::remote_address(&mut guest.sockets(), this),
     )?;
     tcp.func_wrap_async(
         "[method]tcp-socket.start-bind",
         |mut store: StoreContextMut<'_, Guest>, (this, network, address): Arguments| {
             Box::new(async move { lower(bind_tcp(store.data_mut(), this, network, address.into()).await) })
-        },
-    )?;
-    tcp.func_wrap(
-        "[method]tcp-socket.finish-listen",
-        |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
-            lower(finish_listen(store.data_mut(), this))
         },
     )?;
     tcp.func_wrap_async(

@@ -14,7 +14,7 @@ use wasmtime_wasi::p3::bindings::sockets::types::{
 use wasmtime_wasi::p3::sockets::SocketError;
 use wasmtime_wasi::sockets::{TcpSocket, UdpSocket, WasiSockets, WasiSocketsView as _};
 
-use super::{after_bind, reset};
+use super::after_bind;
 use crate::guest::{Guest, P3_VERSION, borrow};
 use crate::net::{ResolveError, Transport};
 
@@ -47,7 +47,7 @@ fn addresses<S: 'static>(
         &format!("[method]{kind}.get-local-address"),
         move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
             let guest = store.data_mut();
-            let peer = remote(guest, borrow(&this)).ok().filter(|peer| !reset::is_substitute((*peer).into()));
+            let peer = remote(guest, borrow(&this)).ok();
             let bound = local(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
             lower(bound.map(|bound| {
@@ -67,21 +67,6 @@ fn addresses<S: 'static>(
             }))
         },
     )
-}
-
-/// The remote address of a TCP socket; see [`reset`].
-fn tcp_peer(guest: &mut Guest, this: Resource<TcpSocket>) -> Result<IpSocketAddress, SocketError> {
-    let mut sockets = guest.sockets();
-    let error = match HostTcpSocket::get_remote_address(&mut sockets, borrow(&this)) {
-        Ok(peer) => return Ok(peer),
-        Err(error) => error,
-    };
-    if HostTcpSocket::get_is_listening(&mut sockets, borrow(&this)).map_err(SocketError::trap)? {
-        return Err(error);
-    }
-    let local = HostTcpSocket::get_local_address(&mut sockets, this).ok();
-    let substitute = local.and_then(|local| guest.listening_ports.substitute_peer(local.into()));
-    substitute.map(IpSocketAddress::from).ok_or(error)
 }
 
 /// The address that a socket gets for the address that its pod may bind.
@@ -157,7 +142,7 @@ async fn listen(
     let connections = <WasiSockets as HostTcpSocketWithStore<Guest>>::listen(access, borrow(&this)).await?;
     let guest = store.data_mut();
     let local = HostTcpSocket::get_local_address(&mut guest.sockets(), this)?;
-    guest.listening_ports.insert(local.into());
+    guest.listening_ports.insert(SocketAddr::from(local).port());
     Ok(connections)
 }
 
@@ -193,7 +178,7 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         &mut sockets,
         ("tcp-socket", Transport::Tcp),
         |guest, this| HostTcpSocket::get_local_address(&mut guest.sockets(), this),
-        tcp_peer,
+        |guest, this| HostTcpSocket::get_remote_address(&mut guest.sockets(), this),
     )?;
     sockets.func_wrap_async(
         "[method]tcp-socket.listen",

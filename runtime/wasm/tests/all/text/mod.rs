@@ -284,13 +284,12 @@ pub(crate) fn binds_tcp_p3([a, b, c, d]: [u8; 4]) -> String {
     )
 }
 
-/// A command of WASI 0.3 that accepts a connection, and asks for its remote address until the port is 0. It exits with the
+/// A command of WASI 0.3 that accepts two connections, and then asks for the first one's remote address. It exits with the
 /// first byte of that address, with 1 if its listener has a remote address, or with 100 plus an error code.
 pub(crate) fn accepts_tcp_p3(port: u16) -> String {
-    // The port of the remote address is at 8.
-    let serve = "(loop $until-reset
-          (call $remote (i32.load (i32.const 64)) (i32.const 0)) (call $check)
-          (br_if $until-reset (i32.load16_u (i32.const 8))))
+    let serve = "(i32.load (i32.const 64))
+        (call $accept (local.get $connections) (local.get $waitables))
+        (call $remote (i32.const 0)) (call $check)
         (call $exit (i32.load8_u (i32.const 10)))";
     serves_tcp_p3([0; 4], port, serve)
 }
