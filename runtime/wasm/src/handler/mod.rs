@@ -16,6 +16,7 @@ mod cgi;
 mod direct;
 mod error;
 mod exchange;
+mod host;
 mod pattern;
 mod pool;
 mod queue;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::select;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use http::header::{CONNECTION, HOST, HeaderValue};
+use http::header::{CONNECTION, HeaderValue};
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use wasmtime_wasi_http::WasiBody;
 
 use super::Handler;
-use super::bodies::plain;
+use super::bodies::full;
 use super::socket::Socket;
 use crate::container::failures::CallKind;
 use crate::container::host_ports::container_port;
@@ -298,15 +298,8 @@ impl Handler {
         mut request: Request<WasiBody>,
         client: Option<SocketAddr>,
     ) -> Response<WasiBody> {
-        if request.uri().authority().is_none() && !request.headers().contains_key(HOST) {
-            // HTTP/1.0 requests may have no Host header.
-            if request.version() >= Version::HTTP_11 {
-                return plain(StatusCode::BAD_REQUEST, "no Host header\n");
-            }
-            let host = HeaderValue::from_bytes(self.container.net.hostname().as_bytes());
-            request
-                .headers_mut()
-                .insert(HOST, host.unwrap_or_else(|_| HeaderValue::from_static("localhost")));
+        if let Err(error) = super::host::normalize(&mut request, self.container.net.hostname()) {
+            return full(StatusCode::BAD_REQUEST, format!("{error}\n").into());
         }
         let is_probe = request.extensions().get::<sampan_cri::ProbeRequest>().is_some();
         if !is_probe {
