@@ -140,19 +140,19 @@ impl Guest {
     }
 }
 
-/// wasmtime ends an HTTP body of WASI 0.2 as if it were complete when its store is dropped. But a guest that has trapped or
-/// was ended has sent only a part, of a response or of a request.
+/// A guest that has trapped or was ended has sent only a part of its HTTP bodies. One that has returned has sent all of them,
+/// even if it has not called `finish`.
 impl Drop for Guest {
     fn drop(&mut self) {
-        if self.has_returned {
-            return;
+        if !self.has_returned {
+            // wasmtime drops the guest before the streams of WASI 0.3.
+            return self.outgoing.cut_off();
         }
-        // wasmtime drops the guest before the streams of WASI 0.3.
-        self.outgoing.cut_off();
         let entries = self.table.iter_mut().map(|(_, entry)| entry.into_entry_mut());
         for body in entries.filter_map(|entry| entry.downcast_mut::<HostOutgoingBody>()) {
             let (unused, _) = HostOutgoingBody::new(StreamContext::Response, None, 1, 1);
-            std::mem::replace(body, unused).abort();
+            // A body that is shorter than its stated length is aborted.
+            drop(std::mem::replace(body, unused).finish(None));
         }
     }
 }

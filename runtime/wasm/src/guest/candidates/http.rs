@@ -216,9 +216,7 @@ pub(super) fn define_outgoing_handler(instance: &mut Instance<'_>) -> Result<()>
             options.first_byte_timeout = duration(first_byte);
             options.between_bytes_timeout = duration(between_bytes);
         }
-        let sent = outgoing_handler::Host::handle(http, request, Some(borrow(&options)));
-        HostRequestOptions::drop(http, options)?;
-        Ok((match sent {
+        Ok((match outgoing_handler::Host::handle(http, request, Some(options)) {
             Ok(response) => Ok(response),
             Err(error) => Err(Error::from(error.downcast()?)),
         },))

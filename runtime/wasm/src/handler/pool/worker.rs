@@ -277,7 +277,8 @@ impl<'a> EventLoop<'a> {
                     counted_idle = Idle::new(account);
                 }
                 let must_give_way = counted_idle.is_none() || reclaim.as_mut().poll(cx).is_ready();
-                if !self.offered || must_give_way || self.pool.container.stop.is_cancelled() {
+                // A fresh instance declines requests only while wasmtime finishes its own work, and is woken after that.
+                if !self.fresh || must_give_way || self.pool.container.stop.is_cancelled() {
                     return Poll::Ready(Ok(()));
                 }
                 if idle_alarm.as_mut().poll(cx).is_pending() {
