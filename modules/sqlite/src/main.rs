@@ -6,6 +6,8 @@ mod protocol;
 
 use std::fs;
 use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsRawFd as _, FromRawFd as _};
 use std::time::Duration;
 
 use rusqlite::types::{Assign, ValueRef};
@@ -74,7 +76,10 @@ struct Page {
 impl Page {
     fn add(&mut self, row: &[Value]) -> io::Result<()> {
         self.values += row.len() as u64;
-        postcard::to_extend(row, &mut self.rows).map_err(io::Error::other)
+        // `to_extend` would copy a blob byte by byte in a module that is optimised for size.
+        let rows = std::mem::take(&mut self.rows);
+        self.rows = postcard::serialize_with_flavor(row, rows).map_err(io::Error::other)?;
+        Ok(())
     }
 
     /// Sends the rows, and begins anew.
@@ -83,10 +88,15 @@ impl Page {
         let Self { rows, values, .. } = std::mem::replace(self, Self { is_write, ..Self::default() });
         let response = postcard::to_vec(&Response { values, is_write, end }).map_err(io::Error::other)?;
         let length = u32::try_from(response.len() + rows.len()).map_err(io::Error::other)?;
-        let mut output = io::stdout().lock();
-        output.write_all(&[&length.to_le_bytes()[..], &response, &rows].concat())?;
-        output.flush()
+        output().write_all(&[&length.to_le_bytes()[..], &response, &rows].concat())
     }
+}
+
+/// Standard output without Rust's buffer, which would search each page for a line's end, and divide it there.
+#[allow(unsafe_code, reason = "the standard library has no other way around that buffer")]
+fn output() -> ManuallyDrop<fs::File> {
+    // SAFETY: the descriptor stays open, and this file does not close it.
+    ManuallyDrop::new(unsafe { fs::File::from_raw_fd(io::stdout().as_raw_fd()) })
 }
 
 fn main() -> io::Result<()> {
