@@ -42,6 +42,8 @@ pub(super) struct Descriptors {
     charged_buffers: u64,
     /// Wakes the task of [`count_asynchronous_streams`], if the instance has one.
     full_census: Option<Arc<Notify>>,
+    /// Whether the hook has asked for a full census since the last one.
+    is_full_census_due: bool,
 }
 
 impl Descriptors {
@@ -54,6 +56,7 @@ impl Descriptors {
             estimated_buffers: 0,
             charged_buffers: 0,
             full_census: None,
+            is_full_census_due: false,
         }
     }
 
@@ -140,20 +143,27 @@ impl Census {
 pub(super) fn regular_census<T: Accounted>(guest: &mut T) {
     let Some(full_census) = &guest.accounted().0.descriptors.full_census else { return census(guest, 0) };
     full_census.notify_one();
+    guest.accounted().0.descriptors.is_full_census_due = true;
     census(guest, u64::from(u32::MAX));
 }
 
 fn full_census<T: Accounted>(store: &mut StoreContextMut<'_, T>) {
     let entries = store.concurrent_resource_table().map_or(0, |table| table.len() as u64);
+    store.data_mut().accounted().0.descriptors.is_full_census_due = false;
     census(store.data_mut(), entries / ENTRIES_PER_STREAM);
 }
 
-/// Makes the instance's censuses count the streams of WASI 0.3. Each function of that version that opens a descriptor calls it.
+/// Makes the instance's censuses count the streams of WASI 0.3. Each function of that version that opens a descriptor calls it,
+/// and so does the one that closes a connection.
 pub(crate) fn count_asynchronous_streams<T: Accounted>(
     store: &mut StoreContextMut<'_, T>,
 ) -> wasmtime::Result<()> {
     let descriptors = &mut store.data_mut().accounted().0.descriptors;
     if descriptors.full_census.is_some() {
+        // The task gets no turn while the guest finds work without waiting.
+        if descriptors.is_full_census_due {
+            full_census(store);
+        }
         return Ok(());
     }
     let due = descriptors.full_census.insert(Arc::default()).clone();
