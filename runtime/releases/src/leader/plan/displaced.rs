@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::touched::is_namesake;
+use super::touched::{by_identity, identity};
 use crate::model::package::Rendering;
 use crate::model::workloads::{items, pod_specs, text};
 
@@ -60,16 +60,14 @@ fn host_port(port: &Value, field: &str) -> Option<String> {
 
 /// The objects of `previous` that must go before those of `version` can work.
 pub(crate) fn displaced<'a>(version: &Rendering, previous: &'a Rendering) -> Vec<&'a Value> {
+    let (earlier, kept) = (by_identity(previous), by_identity(version));
     let mut needed = BTreeSet::new();
     for object in &version.objects {
-        let earlier = previous.objects.iter().find(|before| is_namesake(object, before));
-        let held = earlier.map(exclusive).unwrap_or_default();
+        let held = earlier.get(&identity(object)).copied().map(exclusive).unwrap_or_default();
         needed.extend(exclusive(object).difference(&held).cloned());
     }
-    let is_displaced = |before: &&Value| {
-        !version.objects.iter().any(|object| is_namesake(object, before))
-            && !exclusive(before).is_disjoint(&needed)
-    };
+    let is_displaced =
+        |before: &&Value| !kept.contains_key(&identity(before)) && !exclusive(before).is_disjoint(&needed);
     previous.objects.iter().filter(is_displaced).collect()
 }
 

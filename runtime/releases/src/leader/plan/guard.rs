@@ -1,6 +1,6 @@
 //! The leader's side of the guards on a site's nodes, which go back alone if the link fails. `node::guard` is the other side.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sampan_agent::stand_in::ObjectName;
@@ -60,10 +60,11 @@ pub(super) fn arm(turn: &mut Turn<'_>, version: &Version, previous: &Version, sw
             ports.extend(worked.map(|port| GuardedPort::new(object, port, objects)));
         }
     }
+    let earlier: BTreeMap<ObjectName, &Value> =
+        previous.objects.iter().map(|before| (name_of(before), before)).collect();
     let is_changed = |object: &&Value| {
-        let is_same =
-            |before: &Value| name_of(before) == name_of(object) && content(before) == content(object);
-        !previous.objects.iter().any(is_same) || has_new_settings(object, objects, &previous.objects)
+        let is_same = earlier.get(&name_of(object)).is_some_and(|before| content(before) == content(object));
+        !is_same || has_new_settings(object, objects, &previous.objects)
     };
     let all: BTreeSet<ObjectName> = objects.iter().chain(&previous.objects).map(name_of).collect();
     let spec = turn.at.spec;

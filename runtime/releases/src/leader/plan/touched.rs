@@ -1,5 +1,7 @@
 //! What an update changes. A version is blamed only for that.
 
+use std::collections::BTreeMap;
+
 use sampan_bundle::{Hook, HookEvent};
 use sampan_readiness::references::refers_to;
 use serde_json::Value;
@@ -12,16 +14,21 @@ use crate::model::workloads::{is_job, items, namespace_of, pod_specs, text};
 /// The kinds that pods name, and that reach them without a change of their own spec.
 const INPUT_KINDS: [&str; 3] = ["ConfigMap", "Secret", "PersistentVolumeClaim"];
 
-pub(super) fn is_namesake(one: &Value, other: &Value) -> bool {
-    ["/kind", "/metadata/name", "/metadata/namespace"].iter().all(|at| text(one, at) == text(other, at))
+/// What an object is known by in all versions: its kind, name and namespace.
+pub(super) fn identity(object: &Value) -> [&str; 3] {
+    ["/kind", "/metadata/name", "/metadata/namespace"].map(|at| text(object, at))
+}
+
+/// The objects of a version by their [`identity`].
+pub(super) fn by_identity(version: &Rendering) -> BTreeMap<[&str; 3], &Value> {
+    version.objects.iter().map(|object| (identity(object), object)).collect()
 }
 
 /// Labels and annotations do not count: charts put their version there.
-fn is_same(one: &Value, other: &Value) -> bool {
+fn has_same_content(one: &Value, other: &Value) -> bool {
     let is_content = |(key, _): &(&String, &Value)| *key != "metadata";
     let (Some(members), Some(others)) = (one.as_object(), other.as_object()) else { return false };
-    is_namesake(one, other)
-        && members.iter().filter(is_content).count() == others.iter().filter(is_content).count()
+    members.iter().filter(is_content).count() == others.iter().filter(is_content).count()
         && members.iter().filter(is_content).all(|(key, value)| others.get(key) == Some(value))
 }
 
@@ -34,7 +41,10 @@ fn pods_of(object: &Value) -> Vec<&Value> {
 /// For each object of a version, whether the update from `previous` changes it, or changes or removes a ConfigMap, Secret
 /// or claim that it names.
 pub(super) fn changed(version: &Rendering, previous: &Rendering) -> Vec<bool> {
-    let differs = |object: &Value| !previous.objects.iter().any(|before| is_same(object, before));
+    let earlier = by_identity(previous);
+    let differs = |object: &Value| {
+        !earlier.get(&identity(object)).is_some_and(|before| has_same_content(object, before))
+    };
     let own: Vec<bool> = version.objects.iter().map(differs).collect();
     let inputs = differences(version, previous, &own, &INPUT_KINDS);
     let reads_one = |object: &Value| {
@@ -54,7 +64,8 @@ fn differences<'a>(
 ) -> Vec<&'a Value> {
     let is_of_kind = |object: &&Value| kinds.contains(&text(object, "/kind"));
     let new = version.objects.iter().zip(differs).filter(|(_, differs)| **differs).map(|(object, _)| object);
-    let is_removed = |before: &&Value| !version.objects.iter().any(|object| is_namesake(object, before));
+    let kept = by_identity(version);
+    let is_removed = |before: &&Value| !kept.contains_key(&identity(before));
     new.filter(is_of_kind).chain(previous.objects.iter().filter(is_of_kind).filter(is_removed)).collect()
 }
 
@@ -79,7 +90,8 @@ pub(super) fn affected(version: &Rendering, previous: &Rendering, changed: &[boo
     let policies = differences(version, previous, changed, &["NetworkPolicy"]);
     let is_affected = |object: &Value| {
         let has_data = claims.iter().any(|claim| mounts(object, *claim) || has_claim(object, *claim));
-        let is_migrated = |server: &Value| servers.iter().any(|migrated| is_namesake(migrated, server));
+        let is_migrated =
+            |server: &Value| servers.iter().any(|migrated| identity(migrated) == identity(server));
         let needs_server = !servers.is_empty()
             && (is_migrated(object) || Reach::of(object, &release).servers().any(is_migrated));
         let has_policy = policies.iter().any(|policy| namespace_of(policy) == namespace_of(object));
