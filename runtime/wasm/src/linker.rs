@@ -154,6 +154,7 @@ fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Li
     }
     sockets::add_to_linker(&mut linker)?;
     files::add_to_linker(linker.allow_shadowing(true))?;
+    crate::guest::request_headers::define(&mut linker.instance(&format!("wasi:http/types@{P2_VERSION}"))?)?;
     define_environment(&mut linker, P2_VERSION, |guest| guest.container().fitted_environment(&guest.launch))?;
     if engine.get_concurrency_support() {
         define_environment(&mut linker, P3_VERSION, |guest| guest.launch.visible_environment())?;

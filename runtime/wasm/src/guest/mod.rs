@@ -17,6 +17,7 @@ mod instantiator;
 mod lifecycle;
 pub(crate) mod mismatch;
 pub(crate) mod program;
+pub(crate) mod request_headers;
 pub(crate) mod sockets;
 
 use std::any::Any;

@@ -84,6 +84,16 @@ async fn a_trap_in_the_middle_of_a_body_is_a_failure_and_one_after_its_end_is_no
 }
 
 #[tokio::test]
+async fn a_handler_may_drop_its_request_before_the_headers() {
+    let node = Node::new();
+    let handle = "(drop (call $headers (local.get $in))) (call $drop-request (local.get $in))
+        (call $answer (local.get $out) (i32.const 204))";
+    let pod = node.pod("127.42.8.161").await;
+    pod.start(serving(&node.image(Flavor::HttpP2, &text::handler(handle)), &[18_081])).await;
+    assert_eq!(status("127.42.8.161:18081").await, 204);
+}
+
+#[tokio::test]
 async fn a_handler_answers_on_its_ports_and_reuses_its_instance() {
     let node = Node::new();
     let pod = node.pod("127.42.8.1").await;

@@ -82,7 +82,8 @@ impl From<Error> for ErrorCode {
 }
 
 fn define_final_types(instance: &mut Instance<'_>) -> Result<()> {
-    types::add_to_linker_instance::<_, WasiHttp>(instance, &LinkOptions::default().into(), Guest::http)
+    types::add_to_linker_instance::<_, WasiHttp>(instance, &LinkOptions::default().into(), Guest::http)?;
+    crate::guest::request_headers::define(instance)
 }
 
 /// Only the names of the timeouts and the result of `future-trailers.get` differ.
