@@ -47,6 +47,7 @@ pub(crate) use self::guest_threads::GuestThreads;
 use self::heap::{Heap, Owner};
 pub(crate) use self::instance::{
     Accounted, Idle, InstanceAccount, count_asynchronous_streams, enforce, reserve_descriptor,
+    take_due_census,
 };
 pub(crate) use self::metered::{CpuMetered, Payer};
 pub use self::node::Budget;

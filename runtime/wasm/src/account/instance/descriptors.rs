@@ -153,17 +153,20 @@ fn full_census<T: Accounted>(store: &mut StoreContextMut<'_, T>) {
     census(store.data_mut(), entries / ENTRIES_PER_STREAM);
 }
 
-/// Makes the instance's censuses count the streams of WASI 0.3. Each function of that version that opens a descriptor calls it,
-/// and so does the one that closes a connection.
+/// Takes the census for which the hook has asked. The task gets no turn while the guest finds work without waiting, or waits in
+/// a call of WASI 0.2.
+pub(crate) fn take_due_census<T: Accounted>(store: &mut StoreContextMut<'_, T>) {
+    if store.data_mut().accounted().0.descriptors.is_full_census_due {
+        full_census(store);
+    }
+}
+
+/// Makes the instance's censuses count the streams of WASI 0.3. Each function of that version that opens a descriptor calls it.
 pub(crate) fn count_asynchronous_streams<T: Accounted>(
     store: &mut StoreContextMut<'_, T>,
 ) -> wasmtime::Result<()> {
     let descriptors = &mut store.data_mut().accounted().0.descriptors;
     if descriptors.full_census.is_some() {
-        // The task gets no turn while the guest finds work without waiting.
-        if descriptors.is_full_census_due {
-            full_census(store);
-        }
         return Ok(());
     }
     let due = descriptors.full_census.insert(Arc::default()).clone();
@@ -194,6 +197,7 @@ fn census<T: Accounted>(guest: &mut T, streams: u64) {
 
 /// Takes a descriptor that the guest is about to open; returns whether it may. A refusal is reported.
 pub(crate) fn reserve_descriptor<T: Accounted>(store: &mut StoreContextMut<'_, T>) -> bool {
+    take_due_census(store);
     let take = |guest: &mut T| guest.accounted().0.descriptors.opened.lock().grow(1);
     if take(store.data_mut()) {
         return true;

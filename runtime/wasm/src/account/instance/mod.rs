@@ -15,7 +15,7 @@ use wasmtime::component::ResourceTable;
 use wasmtime::{CallHook, ResourceLimiterAsync, Store, StoreHookState, Trap};
 
 use self::descriptors::{Descriptors, regular_census};
-pub(crate) use self::descriptors::{count_asynchronous_streams, reserve_descriptor};
+pub(crate) use self::descriptors::{count_asynchronous_streams, reserve_descriptor, take_due_census};
 use self::stack::{PROBE_STEP, Stacks};
 use super::node::ReclaimOutcome;
 use super::{Account, OutOfMemory, Overloaded, Priority, Shortage, Usage};

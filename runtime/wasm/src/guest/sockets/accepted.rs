@@ -8,7 +8,7 @@ use wasmtime::component::{Access, Linker, Resource, ResourceType, StreamReader};
 use wasmtime_wasi::p3::bindings::sockets::types::{HostTcpSocket, HostTcpSocketWithStore};
 use wasmtime_wasi::sockets::{TcpSocket, WasiSockets, WasiSocketsView as _};
 
-use crate::account::count_asynchronous_streams;
+use crate::account::take_due_census;
 use crate::guest::{Guest, P3_VERSION, borrow};
 
 type Store<'a> = StoreContextMut<'a, Guest>;
@@ -41,7 +41,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
         },
     )?;
     sockets.resource("tcp-socket", ResourceType::host::<TcpSocket>(), |mut store, rep| {
-        count_asynchronous_streams(&mut store)?;
+        take_due_census(&mut store);
         let guest = store.data_mut();
         guest.accepted.remove(&rep);
         HostTcpSocket::drop(&mut guest.sockets(), Resource::new_own(rep))

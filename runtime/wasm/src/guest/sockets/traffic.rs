@@ -8,6 +8,7 @@ use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, TcpSocket};
 use wasmtime_wasi::sockets::WasiSocketsView as _;
 
 use super::p2::{after_connect, lower};
+use crate::account::take_due_census;
 use crate::guest::{Guest, P2_VERSION, borrow};
 
 /// Makes the streams of a new connection count their bytes.
@@ -43,6 +44,7 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     tcp.func_wrap(
         "[method]tcp-socket.accept",
         |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
+            take_due_census(&mut store);
             let guest = store.data_mut();
             let accepted = HostTcpSocket::accept(&mut guest.sockets(), this);
             if let Ok((_, input, output)) = &accepted {
