@@ -23,6 +23,8 @@ const PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 const MAX_IDLE: usize = 4;
 /// An idle tunnel sends no pings, so a proxy may have forgotten an older one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the server may take to reply on an idle tunnel, whose path may be gone after a change of networks.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The IDs of streams have 31 bits.
 const LAST_STREAM: u32 = 1 << 30;
 
@@ -63,8 +65,11 @@ impl<'a> Tunnels<'a> {
     pub(super) async fn take(&self, port: u16) -> Result<(Tunnel, Streams), Error> {
         // The server may have closed an idle tunnel. No data has been sent by then.
         while let Some(mut tunnel) = self.newest_idle() {
-            if let Ok(streams) = tunnel.open_streams(port).await {
-                return Ok((tunnel, streams));
+            match tokio::time::timeout(REPLY_TIMEOUT, tunnel.open_streams(port)).await {
+                Ok(Ok(streams)) => return Ok((tunnel, streams)),
+                Ok(Err(_)) => {}
+                // The others have the same path.
+                Err(_) => self.idle.borrow_mut().clear(),
             }
         }
         let mut tunnel = self.connect().await?;
