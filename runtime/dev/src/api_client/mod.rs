@@ -5,11 +5,14 @@ mod kubeconfig;
 mod proxy;
 
 use std::io;
+use std::time::Duration;
 
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kube::client::ConfigExt as _;
 use sampan_http::connect::Origin;
+use tower::timeout::Timeout;
 use tower::util::BoxService;
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
@@ -46,8 +49,8 @@ pub fn connect(context: &Context, route: Route, retry: Retry) -> Result<kube::Cl
     (config.read_timeout, config.write_timeout) = (None, None);
     config.default_retry = retry == Retry::WhenBusy;
     match proxy_for(context, route)? {
-        None => kube::Client::try_from(config).with_context(unusable),
-        Some(proxy) => proxied_client(proxy, context.origin.clone(), &config).with_context(unusable),
+        None if config.default_retry => kube::Client::try_from(config).with_context(unusable),
+        proxy => own_client(proxy, context.origin.clone(), &config).with_context(unusable),
     }
 }
 
@@ -71,10 +74,11 @@ pub(crate) async fn send_streaming(
     sent.await.map_err(io::Error::other).with_context(|| "the API does not respond".to_owned())
 }
 
-/// A client whose connections are tunnels. kube's own proxy support applies `NO_PROXY` to the wrong host.
-fn proxied_client(proxy: Proxy, server: Origin, config: &kube::Config) -> Result<kube::Client, BoxError> {
+/// A client with our own connections. kube's proxy support applies `NO_PROXY` to the wrong host, and its direct connections
+/// keep Nagle's algorithm, which stalls the small writes of `exec` and `port-forward`.
+fn own_client(proxy: Option<Proxy>, server: Origin, config: &kube::Config) -> Result<kube::Client, BoxError> {
     Ok(kube::Client::new(
-        service::<kube::client::Body>(Some(proxy), server, config)?,
+        service::<kube::client::Body>(proxy, server, config)?,
         config.default_namespace.clone(),
     ))
 }
@@ -88,21 +92,27 @@ fn service<B>(
 where
     B: hyper::body::Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static,
 {
-    let tunnels = tower::service_fn(move |_: http::Uri| {
+    let tunnels = tower::service_fn(move |url: http::Uri| {
         let (proxy, server) = (proxy.clone(), server.clone());
         Box::pin(async move {
             let connection = match proxy {
                 Some(proxy) => proxy.connect(&server).await?,
                 None => {
-                    let address = (server.host.trim_matches(['[', ']']), server.port);
-                    Box::new(tokio::net::TcpStream::connect(address).await?)
+                    let mut tcp = HttpConnector::new();
+                    tcp.enforce_http(false);
+                    tcp.set_nodelay(true);
+                    Box::new(tcp.oneshot(url).await.map_err(io::Error::other)?.into_inner())
                 }
             };
             Ok::<_, io::Error>(TokioIo::new(connection))
         })
     });
     let connector = config.rustls_https_connector_with_connector(tunnels)?;
-    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
+    let connector = Timeout::new(connector, config.connect_timeout.unwrap_or(Duration::MAX));
+    // hyper needs a future that can be moved.
+    let connector = connector.map_future(Box::pin);
+    let mut client = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
+    client.pool_timer(TokioTimer::new());
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer()?)
