@@ -53,9 +53,12 @@ pub(super) struct Opener {
 
 impl Opener {
     pub(super) async fn begin(header: &SealHeader, passphrase: &Passphrase) -> Result<Self, BackupError> {
-        let nonce = hex::decode(&header.nonce).and_then(|nonce| <[u8; NONCE]>::try_from(nonce).ok());
-        let nonce = nonce.filter(|_| header.cipher == CIPHER);
-        let nonce = nonce.ok_or_else(|| BackupError::unsound("it uses an unsupported encryption scheme"))?;
+        let unsupported = || BackupError::unsound("it uses an unsupported encryption scheme");
+        if header.cipher != CIPHER {
+            return Err(unsupported());
+        }
+        let nonce = hex::decode(&header.nonce).ok_or_else(unsupported)?;
+        let nonce = <[u8; NONCE]>::try_from(nonce).map_err(|_| unsupported())?;
         let key = header.key.repeat(passphrase).await?;
         Ok(Self { stream: DecryptorBE32::from_aead(cipher(&key), &nonce.into()) })
     }

@@ -18,7 +18,8 @@ pub(super) enum HostError {
     Invalid,
 }
 
-/// Gives a request exactly one valid `Host` header. That of its target wins, and `own` stands in where HTTP allows none.
+/// Gives a request exactly one valid `Host` header. The authority of an absolute URL replaces the header. A request that may
+/// omit the host gets the pod's name, `own`.
 pub(super) fn normalize<B>(request: &mut Request<B>, own: &str) -> Result<(), HostError> {
     let mut headers = request.headers().get_all(HOST).iter();
     let header = headers.next();

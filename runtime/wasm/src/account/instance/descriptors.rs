@@ -26,6 +26,8 @@ use crate::account::{DESCRIPTOR_BYTES, Shortage};
 const CENSUS_INTERVAL: (u64, u64) = (64, 256);
 /// How many entries of wasmtime's table of asynchronous state a stream of WASI 0.3 and its result have.
 const ENTRIES_PER_STREAM: u64 = 6;
+/// Stands for a number of streams that is not known. It is above any share, so a census with it lowers no lease.
+const UNKNOWN_STREAMS: u64 = u32::MAX as u64;
 /// What a file's stream is assumed to buffer: other threads allocate that, uncounted.
 const READ_BUFFER_BYTES: u64 = 64 << 10;
 
@@ -139,14 +141,16 @@ impl Census {
     }
 }
 
-/// The census of the call hook. With streams that it cannot count, it returns nothing, and asks for a full one.
+/// The census of the call hook. If the instance may have streams of WASI 0.3, it keeps all descriptors leased, and asks for a
+/// [`full_census`].
 pub(super) fn regular_census<T: Accounted>(guest: &mut T) {
     let Some(full_census) = &guest.accounted().0.descriptors.full_census else { return census(guest, 0) };
     full_census.notify_one();
     guest.accounted().0.descriptors.is_full_census_due = true;
-    census(guest, u64::from(u32::MAX));
+    census(guest, UNKNOWN_STREAMS);
 }
 
+/// A census that also counts the streams of WASI 0.3, for which it needs the whole store.
 fn full_census<T: Accounted>(store: &mut StoreContextMut<'_, T>) {
     let entries = store.concurrent_resource_table().map_or(0, |table| table.len() as u64);
     store.data_mut().accounted().0.descriptors.is_full_census_due = false;
