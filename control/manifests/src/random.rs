@@ -3,6 +3,8 @@
 //!
 //! Whoever renders the chart [marks](mark) these values, and whoever applies the objects [keeps](keep_present) the cluster's.
 
+use std::collections::HashMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use sampan_api::meta::{self, ObjectMeta};
@@ -90,11 +92,12 @@ pub fn encode_strings(object: &mut Value) {
 /// Marks the values in which a second rendering of a chart differs. Only the keys of Secrets count, and the CA bundles and
 /// checksums that follow from them.
 pub fn mark(manifests: &mut [Manifest], second: &[Manifest]) {
+    // Of several objects with one identity, the first counts.
+    let second: HashMap<_, _> =
+        second.iter().rev().map(|other| (identity(&other.object), &other.object)).collect();
     for Manifest { object, .. } in manifests {
-        let Some(other) = second.iter().find(|other| identity(&other.object) == identity(object)) else {
-            continue;
-        };
-        let values = random_values([object.clone(), other.object.clone()]);
+        let Some(&other) = second.get(&identity(object)) else { continue };
+        let values = random_values([object.clone(), other.clone()]);
         if values.is_empty() {
             continue;
         }

@@ -1,7 +1,7 @@
 //! Applies a release's objects, prunes those that it no longer has, and puts the previous ones back. Each function can be
 //! repeated after a crash at any point.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use sampan_api::phases::ReleaseReason;
 use sampan_kinds::pod_settings;
@@ -139,6 +139,7 @@ pub(super) async fn restore(
     let mut all: Vec<Value> =
         snapshot.iter().chain(objects).filter(|object| !is_job(object)).cloned().collect();
     all.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
+    let snapshot: HashSet<&Value> = snapshot.iter().collect();
     let mut no_room = None;
     for object in without_source_changes(release, &all).await? {
         let restored = match release.applier.apply(&with_refresh(object)).await {
@@ -189,7 +190,7 @@ pub(super) async fn displace(
     version: &Rendering,
     previous: &Rendering,
 ) -> Result<(), ReleaseError> {
-    let leaving = displaced(version, previous);
+    let leaving: HashSet<&Value> = displaced(version, previous).into_iter().collect();
     let staying = previous.objects.iter().filter(|object| !leaving.contains(object));
     let spared: Vec<Value> = staying.chain(&previous.hooks).cloned().collect();
     prune(release, version, &spared, DataDeletion::Defer).await

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::action::{Heard, Query, Version};
 use super::look::{affects_readiness, exempt_name};
-use super::settings::has_new_settings;
+use super::settings::{by_name, has_new_settings};
 use super::turn::{Flow, Turn, pending};
 use crate::model::calls::guard::{INTERRUPTED, Progress, Task, Terms};
 use crate::model::calls::ports::{GuardedPort, name_of};
@@ -62,9 +62,11 @@ pub(super) fn arm(turn: &mut Turn<'_>, version: &Version, previous: &Version, sw
     }
     let earlier: BTreeMap<ObjectName, &Value> =
         previous.objects.iter().map(|before| (name_of(before), before)).collect();
+    let new_sources = by_name(objects);
+    let old_sources = by_name(&previous.objects);
     let is_changed = |object: &&Value| {
         let is_same = earlier.get(&name_of(object)).is_some_and(|before| content(before) == content(object));
-        !is_same || has_new_settings(object, objects, &previous.objects)
+        !is_same || has_new_settings(object, &new_sources, &old_sources)
     };
     let all: BTreeSet<ObjectName> = objects.iter().chain(&previous.objects).map(name_of).collect();
     let spec = turn.at.spec;

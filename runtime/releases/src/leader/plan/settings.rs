@@ -2,6 +2,7 @@
 //! new values; see [`sampan_kinds::pod_settings`].
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 
 use sampan_api::meta::ObjectMeta;
 use sampan_kinds::pod_settings::{self, Group, Read};
@@ -65,14 +66,18 @@ pub(crate) fn with_refresh(object: &Value) -> Cow<'_, Value> {
     object
 }
 
-/// Whether the switch from `previous` to `objects`, which are of one namespace, gives a workload other settings.
-pub(super) fn has_new_settings(workload: &Value, objects: &[Value], previous: &[Value]) -> bool {
+/// The objects of one namespace by their kind and name.
+pub(super) type ByName<'a> = HashMap<(&'a str, &'a str), &'a Value>;
+
+pub(super) fn by_name(objects: &[Value]) -> ByName<'_> {
+    objects.iter().map(|object| ((text(object, "/kind"), text(object, "/metadata/name")), object)).collect()
+}
+
+/// Whether the switch from `previous` to `objects` gives a workload other settings.
+pub(super) fn has_new_settings(workload: &Value, objects: &ByName<'_>, previous: &ByName<'_>) -> bool {
     reads_at_start(workload).iter().any(|read| {
-        let is_source = |object: &&Value| {
-            text(object, "/kind") == read.source.kind.name()
-                && text(object, "/metadata/name") == read.source.name
-        };
-        let versions = objects.iter().find(is_source).zip(previous.iter().find(is_source));
+        let source = (read.source.kind.name(), read.source.name.as_str());
+        let versions = objects.get(&source).zip(previous.get(&source));
         versions.is_some_and(|(new, old)| read.values(Some(new)) != read.values(Some(old)))
     })
 }
@@ -82,6 +87,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn is_replaced(workload: &Value, objects: &[Value], previous: &[Value]) -> bool {
+        has_new_settings(workload, &by_name(objects), &by_name(previous))
+    }
 
     #[test]
     fn an_edit_of_a_whole_volume_replaces_the_pods_unless_they_take_it_up() {
@@ -98,7 +107,7 @@ mod tests {
             let template = json!({"metadata": {"annotations": annotations}, "spec": spec});
             let object =
                 json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": template}});
-            assert_eq!(has_new_settings(&object, &map("2"), &map("1")), expected, "{object}");
+            assert_eq!(is_replaced(&object, &map("2"), &map("1")), expected, "{object}");
         }
     }
 
@@ -114,9 +123,9 @@ mod tests {
             ("v1", "Pod", &json!({"containers": containers, "restartPolicy": "OnFailure"}), false),
         ] {
             let object = json!({"apiVersion": version, "kind": kind, "spec": spec});
-            assert_eq!(has_new_settings(&object, &map("2", "1"), &map("1", "1")), expected, "{object}");
+            assert_eq!(is_replaced(&object, &map("2", "1"), &map("1", "1")), expected, "{object}");
             assert_eq!(*with_refresh(&object) != object, expected, "{object}");
-            assert!(!has_new_settings(&object, &map("1", "2"), &map("1", "1")));
+            assert!(!is_replaced(&object, &map("1", "2"), &map("1", "1")));
         }
     }
 }
