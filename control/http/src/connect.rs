@@ -8,6 +8,7 @@ use http::Uri;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use rustls::{CertificateError, ClientConfig};
 use sampan_util::error::chain;
+use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 
 use crate::proxy::{Proxies, Proxy, ProxyError};
@@ -102,7 +103,8 @@ impl Connector {
     pub async fn connect(&self, origin: &Origin) -> io::Result<BoxedStream> {
         let proxy = if origin.scheme == Scheme::Https { self.proxies.of(origin) } else { Ok(None) };
         let Some(proxy) = proxy.map_err(io::Error::other)? else {
-            return secure(&self.tls, origin, tcp(origin, self.timeout).await?).await;
+            let stream = tcp(origin, self.timeout).await.map_err(|error| io::Error::other(chain(&error)))?;
+            return secure(&self.tls, origin, Box::new(stream)).await;
         };
         let stream = tunnel(proxy, origin, &self.tls, self.timeout).await?;
         secure(&self.tls, origin, stream).await.inspect_err(|error| {
@@ -142,22 +144,25 @@ async fn tunnel(
     timeout: Duration,
 ) -> io::Result<BoxedStream> {
     let opened = async {
-        let mut stream = secure(tls, &proxy.origin, tcp(&proxy.origin, timeout).await?).await?;
+        let mut stream = secure(tls, &proxy.origin, Box::new(tcp(&proxy.origin, timeout).await?)).await?;
         proxy.tunnel(&mut stream, server).await?;
         Ok::<_, ProxyError>(stream)
     };
     opened.await.map_err(|error| io::Error::other(format!("the proxy {}: {}", proxy.origin, chain(&error))))
 }
 
-async fn tcp(origin: &Origin, timeout: Duration) -> io::Result<BoxedStream> {
+/// Opens a direct TCP connection that sends small writes at once. The host's addresses share the time limit.
+///
+/// # Errors
+/// All are of the kind `Other`, and have the system's error among their sources.
+pub async fn tcp(origin: &Origin, timeout: Duration) -> io::Result<TcpStream> {
     let url: Uri = origin.to_string().parse().map_err(io::Error::other)?;
     // It tries IPv6 and IPv4 side by side.
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(timeout));
-    let stream = tcp.oneshot(url).await.map_err(|error| io::Error::other(chain(&error)))?;
-    Ok(Box::new(stream.into_inner()))
+    Ok(tcp.oneshot(url).await.map_err(io::Error::other)?.into_inner())
 }
 
 async fn secure(tls: &Arc<ClientConfig>, origin: &Origin, stream: BoxedStream) -> io::Result<BoxedStream> {
@@ -198,6 +203,14 @@ mod tests {
             let authority = Origin::of(&url.parse().unwrap()).map(|origin| origin.authority());
             assert_eq!(authority.as_deref(), expected, "{url}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_connection_sends_small_writes_at_once() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let origin = Origin { scheme: Scheme::Https, host: "127.0.0.1".to_owned(), port };
+        assert!(tcp(&origin, Duration::from_secs(60)).await.unwrap().nodelay().unwrap());
     }
 
     #[tokio::test]

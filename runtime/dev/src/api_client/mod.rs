@@ -5,18 +5,18 @@ mod kubeconfig;
 mod proxy;
 
 use std::io;
-use std::time::Duration;
 
 use hyper::body::Incoming;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kube::client::ConfigExt as _;
-use sampan_http::connect::Origin;
+use kube::client::retry::RetryPolicy;
+use sampan_http::connect::{Origin, tcp};
+use tower::retry::RetryLayer;
 use tower::timeout::Timeout;
-use tower::util::BoxService;
+use tower::util::BoxCloneService;
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
-use self::proxy::Proxy;
+use self::proxy::{Proxy, TIMEOUT};
 pub use kubeconfig::{Context, Kubeconfig};
 pub(crate) use kubeconfig::{certificates, listed_files, user_file};
 use sampan_base::error::{CommandError, WithContext};
@@ -26,7 +26,7 @@ use sampan_base::error::{CommandError, WithContext};
 pub enum Retry {
     /// Each refusal is an error.
     Never,
-    /// With kube's policy, on direct connections.
+    /// With kube's policy.
     WhenBusy,
 }
 
@@ -44,14 +44,12 @@ pub fn connect(context: &Context, route: Route, retry: Retry) -> Result<kube::Cl
     // Fails if a default provider is installed already, which is no error.
     drop(sampan_http::tls::provider().install_default());
     let unusable = || format!("{context} cannot be used");
-    let mut config = context.config().with_context(unusable)?;
-    // Watches and followed logs may send nothing for a long time.
-    (config.read_timeout, config.write_timeout) = (None, None);
-    config.default_retry = retry == Retry::WhenBusy;
-    match proxy_for(context, route)? {
-        None if config.default_retry => kube::Client::try_from(config).with_context(unusable),
-        proxy => own_client(proxy, context.origin.clone(), &config).with_context(unusable),
-    }
+    let config = context.config().with_context(unusable)?;
+    let proxy = proxy_for(context, route)?;
+    let service = service(proxy, context.origin.clone(), &config).with_context(unusable)?;
+    let retries = (retry == Retry::WhenBusy).then(|| RetryLayer::new(RetryPolicy::server_retry()));
+    let service = ServiceBuilder::new().option_layer(retries).service(service);
+    Ok(kube::Client::new(service, config.default_namespace))
 }
 
 fn proxy_for(context: &Context, route: Route) -> Result<Option<Proxy>, CommandError> {
@@ -74,41 +72,29 @@ pub(crate) async fn send_streaming(
     sent.await.map_err(io::Error::other).with_context(|| "the API does not respond".to_owned())
 }
 
-/// A client with our own connections. kube's proxy support applies `NO_PROXY` to the wrong host, and its direct connections
-/// keep Nagle's algorithm, which stalls the small writes of `exec` and `port-forward`.
-fn own_client(proxy: Option<Proxy>, server: Origin, config: &kube::Config) -> Result<kube::Client, BoxError> {
-    Ok(kube::Client::new(
-        service::<kube::client::Body>(proxy, server, config)?,
-        config.default_namespace.clone(),
-    ))
-}
-
-/// Sends requests to a server with the credentials of a configuration.
+/// Sends requests to a server with the credentials of a configuration. It opens its own connections: kube's proxy support
+/// applies `NO_PROXY` to the wrong host, and its direct connections keep Nagle's algorithm, which stalls the small writes of
+/// `exec` and `port-forward`. Reads have no time limit, since watches and followed logs may send nothing for a long time.
 fn service<B>(
     proxy: Option<Proxy>,
     server: Origin,
     config: &kube::Config,
-) -> Result<BoxService<http::Request<B>, http::Response<Incoming>, BoxError>, BoxError>
+) -> Result<BoxCloneService<http::Request<B>, http::Response<Incoming>, BoxError>, BoxError>
 where
     B: hyper::body::Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static,
 {
-    let tunnels = tower::service_fn(move |url: http::Uri| {
+    let tunnels = tower::service_fn(move |_: http::Uri| {
         let (proxy, server) = (proxy.clone(), server.clone());
         Box::pin(async move {
             let connection = match proxy {
                 Some(proxy) => proxy.connect(&server).await?,
-                None => {
-                    let mut tcp = HttpConnector::new();
-                    tcp.enforce_http(false);
-                    tcp.set_nodelay(true);
-                    Box::new(tcp.oneshot(url).await.map_err(io::Error::other)?.into_inner())
-                }
+                None => Box::new(tcp(&server, TIMEOUT).await?),
             };
             Ok::<_, io::Error>(TokioIo::new(connection))
         })
     });
     let connector = config.rustls_https_connector_with_connector(tunnels)?;
-    let connector = Timeout::new(connector, config.connect_timeout.unwrap_or(Duration::MAX));
+    let connector = Timeout::new(connector, TIMEOUT);
     // hyper needs a future that can be moved.
     let connector = connector.map_future(Box::pin);
     let mut client = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
@@ -119,5 +105,45 @@ where
         .layer(config.extra_headers_layer()?)
         .map_err(BoxError::from)
         .service(client.build::<_, B>(connector));
-    Ok(BoxService::new(service.map_err(BoxError::from)))
+    Ok(BoxCloneService::new(service.map_err(BoxError::from)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Refuses the first request for the moment, and accepts the second.
+    async fn serve_busy_once(listener: TcpListener) {
+        for status in ["503 Service Unavailable", "200 OK"] {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap());
+            }
+            let response = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_repeats_a_refused_request_only_if_it_is_asked_to() {
+        for (retry, expected) in [(Retry::Never, 503), (Retry::WhenBusy, 200)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let kubeconfig = serde_json::json!({
+                "current-context": "a",
+                "contexts": [{"name": "a", "context": {"cluster": "c"}}],
+                "clusters": [{"name": "c", "cluster": {"server": format!("http://{}", listener.local_addr().unwrap())}}],
+            });
+            tokio::spawn(serve_busy_once(listener));
+            let kubeconfig = Kubeconfig::parse(&kubeconfig.to_string(), Path::new("config")).unwrap();
+            let client = connect(&kubeconfig.context(None).unwrap(), Route::Local, retry).unwrap();
+            let request = http::Request::get("/version").body(kube::client::Body::empty()).unwrap();
+            assert_eq!(client.send(request).await.unwrap().status(), expected, "{retry:?}");
+        }
+    }
 }

@@ -13,8 +13,8 @@ use tokio::net::TcpStream;
 
 use sampan_base::error::CommandError;
 
-/// The time limit for a tunnel; kube has the same for a direct connection.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit for a connection to the server, direct or through a proxy.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const SOCKS_PORT: u16 = 1080;
 
 /// A proxy of one of the kinds that client-go supports.
