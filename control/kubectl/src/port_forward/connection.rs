@@ -36,6 +36,14 @@ struct Client {
     is_complete: bool,
 }
 
+impl Client {
+    fn new(stream: TcpStream) -> Self {
+        // Without TCP_NODELAY the connection works too, only slower.
+        drop(stream.set_nodelay(true));
+        Self { stream, is_complete: false }
+    }
+}
+
 impl Drop for Client {
     fn drop(&mut self) {
         if !self.is_complete {
@@ -47,9 +55,7 @@ impl Drop for Client {
 /// Copies both directions until they have ended. After a failure, and if the future is dropped, the client gets a reset, so
 /// that it does not take partial data for complete.
 pub(super) async fn forward(tunnels: &Tunnels<'_>, client: TcpStream, port: u16) -> Result<(), Error> {
-    // Without TCP_NODELAY the connection works too, only slower.
-    drop(client.set_nodelay(true));
-    let mut client = Client { stream: client, is_complete: false };
+    let mut client = Client::new(client);
     match copy(tunnels, &mut client, port).await {
         Ok(()) | Err(Failure::Reset) => Ok(()),
         Err(Failure::Error(error)) => Err(error),
@@ -68,7 +74,7 @@ async fn copy(tunnels: &Tunnels<'_>, client: &mut Client, port: u16) -> Result<(
     if is_unanswered.get() {
         tokio::time::sleep(LINGER).await;
     } else {
-        tunnels.keep(tunnel);
+        tunnels.idle.keep(tunnel);
     }
     Ok(())
 }
@@ -142,5 +148,20 @@ async fn next(reader: &mut Reader, streams: Streams) -> Result<Frame, Failure> {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Self::Error(tunnel::lost(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_gets_small_writes_at_once() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (accepted, _) = listener.accept().await.unwrap();
+        assert!(Client::new(accepted).stream.nodelay().unwrap());
     }
 }

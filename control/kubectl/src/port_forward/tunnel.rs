@@ -7,12 +7,13 @@
 use std::cell::RefCell;
 use std::io;
 use std::pin::Pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use sampan_streaming::spdy::frame::{Decoder, Encoder, Frame};
 use sampan_streaming::websocket;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 use tokio_util::codec::{FramedRead, FramedWrite};
 
 use crate::error::Error;
@@ -49,58 +50,75 @@ pub(super) struct Tunnel {
 pub(super) struct Tunnels<'a> {
     session: &'a Session,
     pod: &'a str,
-    /// Each with the time since which it is idle, the newest last.
-    idle: RefCell<Vec<(Instant, Tunnel)>>,
+    pub idle: IdleTunnels,
 }
+
+/// The tunnels that carry no connection, each with the time since which it is idle, the newest last.
+#[derive(Default)]
+pub(super) struct IdleTunnels(RefCell<Vec<(Instant, Tunnel)>>);
 
 impl<'a> Tunnels<'a> {
     /// Opens the first tunnel to the pod with this path, so that a missing permission is reported at once.
     pub(super) async fn open(session: &'a Session, pod: &'a str) -> Result<Self, Error> {
-        let tunnels = Self { session, pod, idle: RefCell::default() };
-        tunnels.keep(tunnels.connect().await?);
+        let tunnels = Self { session, pod, idle: IdleTunnels::default() };
+        tunnels.idle.keep(tunnels.connect().await?);
         Ok(tunnels)
     }
 
     /// A tunnel with new streams to a port.
     pub(super) async fn take(&self, port: u16) -> Result<(Tunnel, Streams), Error> {
-        // The server may have closed an idle tunnel. No data has been sent by then.
-        while let Some(mut tunnel) = self.newest_idle() {
-            match tokio::time::timeout(REPLY_TIMEOUT, tunnel.open_streams(port)).await {
-                Ok(Ok(streams)) => return Ok((tunnel, streams)),
-                Ok(Err(_)) => {}
-                // The others have the same path.
-                Err(_) => self.idle.borrow_mut().clear(),
-            }
+        if let Some(taken) = self.idle.take(port).await {
+            return Ok(taken);
         }
         let mut tunnel = self.connect().await?;
         let streams = tunnel.open_streams(port).await.map_err(|error| lost(&error))?;
         Ok((tunnel, streams))
     }
 
+    async fn connect(&self) -> Result<Tunnel, Error> {
+        let socket = self.session.upgrade(&format!("{}/portforward", self.pod), PROTOCOL).await?;
+        Ok(Tunnel::new(websocket::tunnel(socket)))
+    }
+}
+
+impl IdleTunnels {
     /// Keeps a tunnel whose streams have ended.
     pub(super) fn keep(&self, tunnel: Tunnel) {
-        let mut idle = self.idle.borrow_mut();
+        let mut idle = self.0.borrow_mut();
         if idle.len() < MAX_IDLE && tunnel.next_stream < LAST_STREAM {
             idle.push((Instant::now(), tunnel));
         }
     }
 
-    fn newest_idle(&self) -> Option<Tunnel> {
-        let mut idle = self.idle.borrow_mut();
-        idle.retain(|(since, _)| since.elapsed() < IDLE_TIMEOUT);
-        idle.pop().map(|(_, tunnel)| tunnel)
+    /// The newest tunnel that still works, with new streams to a port.
+    async fn take(&self, port: u16) -> Option<(Tunnel, Streams)> {
+        // The server may have closed an idle tunnel. No data has been sent by then.
+        loop {
+            let mut tunnel = self.pop_newest()?;
+            match tokio::time::timeout(REPLY_TIMEOUT, tunnel.open_streams(port)).await {
+                Ok(Ok(streams)) => return Some((tunnel, streams)),
+                Ok(Err(_)) => {}
+                // The others have the same path.
+                Err(_) => self.0.borrow_mut().clear(),
+            }
+        }
     }
 
-    async fn connect(&self) -> Result<Tunnel, Error> {
-        let socket = self.session.upgrade(&format!("{}/portforward", self.pod), PROTOCOL).await?;
-        let (read, write) = tokio::io::split(websocket::tunnel(socket));
-        let reader = Reader::new(Box::pin(read), Decoder::new());
-        let writer = Writer::new(Box::pin(write), Encoder::new());
-        Ok(Tunnel { reader, writer, next_stream: 1 })
+    fn pop_newest(&self) -> Option<Tunnel> {
+        let mut idle = self.0.borrow_mut();
+        idle.retain(|(since, _)| since.elapsed() < IDLE_TIMEOUT);
+        idle.pop().map(|(_, tunnel)| tunnel)
     }
 }
 
 impl Tunnel {
+    fn new(connection: impl AsyncRead + AsyncWrite + 'static) -> Self {
+        let (read, write) = tokio::io::split(connection);
+        let reader = Reader::new(Box::pin(read), Decoder::new());
+        let writer = Writer::new(Box::pin(write), Encoder::new());
+        Self { reader, writer, next_stream: 1 }
+    }
+
     async fn open_streams(&mut self, port: u16) -> io::Result<Streams> {
         // A client's IDs are odd.
         let streams = Streams { errors: self.next_stream, data: self.next_stream + 2 };
@@ -138,4 +156,55 @@ pub(super) async fn next(reader: &mut Reader, streams: Streams) -> io::Result<Fr
 
 pub(super) fn lost(error: &io::Error) -> Error {
     Error::Stream(format!("lost the connection to the server: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use sampan_streaming::spdy::headers::Headers;
+
+    use super::*;
+
+    /// Adds an idle tunnel, and returns the server's end of it.
+    fn add_silent(idle: &IdleTunnels) -> Tunnel {
+        let (client, server) = tokio::io::duplex(4 << 10);
+        idle.keep(Tunnel::new(client));
+        Tunnel::new(server)
+    }
+
+    /// The same with a server that accepts the first data stream.
+    async fn add_working(idle: &IdleTunnels) -> Tunnel {
+        let mut server = add_silent(idle);
+        server
+            .writer
+            .send(Frame::Reply { stream: 3, headers: Headers::default(), end: false })
+            .await
+            .unwrap();
+        server
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tunnel_is_used_again_only_within_the_idle_timeout() {
+        let idle = IdleTunnels::default();
+        let _servers = [add_working(&idle).await, add_working(&idle).await];
+        tokio::time::advance(IDLE_TIMEOUT / 2).await;
+        assert!(idle.take(80).await.is_some());
+        tokio::time::advance(IDLE_TIMEOUT / 2).await;
+        assert!(idle.take(80).await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tunnel_that_the_server_has_closed_is_skipped() {
+        let idle = IdleTunnels::default();
+        let _server = add_working(&idle).await;
+        drop(add_silent(&idle));
+        assert!(idle.take(80).await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tunnel_that_does_not_reply_is_given_up_with_the_older_ones() {
+        let idle = IdleTunnels::default();
+        let _servers = [add_working(&idle).await, add_silent(&idle)];
+        let taken = tokio::time::timeout(2 * REPLY_TIMEOUT, idle.take(80)).await;
+        assert!(taken.unwrap().is_none());
+    }
 }
