@@ -19,6 +19,7 @@ const BURST: u32 = 20;
 const INTERVAL: Duration = Duration::from_secs(30);
 
 /// See the module's description.
+#[derive(Clone)]
 pub(crate) struct Problems {
     state: Arc<Mutex<State>>,
     events: broadcast::Sender<ContainerEvent>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use sampan_cri::ContainerStats;
+use sampan_cri::{ContainerCounters, ContainerStats};
 
 use crate::container::{Container, Termination};
 use crate::guest::HostState;
@@ -41,6 +41,17 @@ impl LinkedContainer {
             log_bytes: container.log.bytes_on_disk(),
             requests: if serves_http { Some(container.requests.count()) } else { None },
         }
+    }
+
+    /// Its CPU throttling, network traffic and slow statements.
+    pub(super) fn counters(&self) -> ContainerCounters {
+        let slow_statements = self.host.as_ref().and_then(|host| host.count_slow_statements());
+        ContainerCounters { slow_statements, ..self.container.counters() }
+    }
+
+    /// Whether its program says that it is not ready.
+    pub(super) fn declares_unready(&self) -> bool {
+        self.host.as_ref().is_some_and(|host| !host.lifecycle.is_ready())
     }
 
     /// Whether it would end within moments if it were asked to now: a command that cannot notice the request and serves

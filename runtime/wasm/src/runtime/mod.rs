@@ -2,6 +2,7 @@
 
 mod application;
 mod attach;
+mod ended;
 mod error;
 mod exec;
 mod later_addresses;
@@ -37,6 +38,7 @@ use tokio::sync::{broadcast, watch};
 use tokio_stream::wrappers::BroadcastStream;
 use tokio_util::sync::CancellationToken;
 
+use self::ended::EndedContainer;
 use self::linked::LinkedContainer;
 pub use self::node::NodeFacts;
 pub use self::self_test::{SelfTestError, self_test};
@@ -49,7 +51,7 @@ use crate::linker::Programs;
 use crate::logs::{Collectors, Rotation};
 use crate::messages::Sessions;
 use crate::net::{HostNetwork, PodConnectivity, PodNet};
-use crate::record::{ContainerRecord, Records, SandboxRecord};
+use crate::record::{Records, SandboxRecord};
 
 /// The version of wasmtime, which requires exactly the same one of this crate.
 const WASMTIME: &str = wasmtime_environ::VERSION;
@@ -119,10 +121,19 @@ struct Sandbox {
 
 /// An entry of the runtime's table of containers.
 enum ContainerEntry {
-    /// It was created in this run of the node.
+    /// It has not ended, or has only just.
     Current(Arc<LinkedContainer>),
-    /// It was created in an earlier run.
-    Recovered(Box<ContainerRecord>),
+    /// It has ended, in this run of the node or in an earlier one.
+    Ended(Box<EndedContainer>),
+}
+
+impl ContainerEntry {
+    fn status(&self) -> ContainerStatus {
+        match self {
+            Self::Current(linked) => linked.container.status(),
+            Self::Ended(ended) => ended.status.clone(),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -152,7 +163,6 @@ struct Inner {
     tables: Mutex<Tables>,
     events: broadcast::Sender<ContainerEvent>,
     facts: NodeFacts,
-    started_at: SystemTime,
 }
 
 /// The runtime. Clones share it; dropping the last one ends all containers.
@@ -207,9 +217,11 @@ impl WasmRuntime {
                 Sandbox { record, net, account: PodAccount::new(&account), ready: false, files: None },
             )
         });
-        let past = containers
-            .into_iter()
-            .map(|record| (record.id.clone(), ContainerEntry::Recovered(Box::new(record))));
+        let started_at = SystemTime::now();
+        let past = containers.into_iter().map(|record| {
+            let status = record.status(ContainerState::Exited(record.past_exit(started_at)));
+            (record.id, ContainerEntry::Ended(Box::new(EndedContainer::recovered(status))))
+        });
         let tables = Tables { sandboxes: earlier.collect(), containers: past.collect() };
         let inner = Inner {
             engines,
@@ -229,7 +241,6 @@ impl WasmRuntime {
             events,
             sessions,
             facts,
-            started_at: SystemTime::now(),
             config,
         };
         let inner = Arc::new(inner);
@@ -318,7 +329,7 @@ impl Inner {
     fn linked(&self, id: &ContainerId) -> Result<Arc<LinkedContainer>, RuntimeError> {
         match self.tables.lock().containers.get(id) {
             Some(ContainerEntry::Current(linked)) => Ok(linked.clone()),
-            Some(ContainerEntry::Recovered(_)) => {
+            Some(ContainerEntry::Ended(_)) => {
                 Err(RuntimeError::Start { why: "the container has ended".into() })
             }
             None => Err(not_found("container", &id.0)),
@@ -329,23 +340,24 @@ impl Inner {
         let tables = self.tables.lock();
         let of = |entry: &ContainerEntry| match entry {
             ContainerEntry::Current(linked) => linked.container.record().sandbox == *sandbox,
-            ContainerEntry::Recovered(record) => record.sandbox == *sandbox,
+            ContainerEntry::Ended(ended) => ended.status.sandbox == *sandbox,
         };
         let found = tables.containers.iter().filter(|(_, entry)| of(entry));
         found
             .map(|(id, entry)| match entry {
                 ContainerEntry::Current(linked) => (id.clone(), Some(linked.clone())),
-                ContainerEntry::Recovered(_) => (id.clone(), None),
+                ContainerEntry::Ended(_) => (id.clone(), None),
             })
             .collect()
     }
 
-    fn status(&self, entry: &ContainerEntry) -> ContainerStatus {
-        match entry {
-            ContainerEntry::Current(linked) => linked.container.status(),
-            ContainerEntry::Recovered(record) => {
-                record.status(ContainerState::Exited(record.past_exit(self.started_at)))
-            }
+    /// Records a container's end, and keeps only what can still be asked about it. The caller sends the event.
+    async fn finish(&self, linked: &LinkedContainer, termination: Termination) {
+        linked.finish(termination, &self.records).await;
+        let ended = Box::new(EndedContainer::of(linked));
+        // The container may have been removed meanwhile.
+        if let Some(entry) = self.tables.lock().containers.get_mut(&ended.status.id) {
+            *entry = ContainerEntry::Ended(ended);
         }
     }
 
@@ -356,7 +368,7 @@ impl Inner {
             ContainerState::Exited(_) => return,
             ContainerState::Created => {
                 // It has not been started.
-                linked.finish(Termination::Stopped, &self.records).await;
+                self.finish(linked, Termination::Stopped).await;
                 return;
             }
             ContainerState::Running { .. } => {}
@@ -461,11 +473,9 @@ impl ContainerRuntime for WasmRuntime {
     }
 
     async fn stop_container(&self, id: &ContainerId, grace: Duration) -> Result<(), RuntimeError> {
-        if let Some(ContainerEntry::Recovered(_)) | None = self.inner.tables.lock().containers.get(id) {
-            return Ok(());
+        if let Ok(linked) = self.inner.linked(id) {
+            self.inner.end(&linked, grace).await;
         }
-        let linked = self.inner.linked(id)?;
-        self.inner.end(&linked, grace).await;
         Ok(())
     }
 
@@ -473,7 +483,7 @@ impl ContainerRuntime for WasmRuntime {
         let entry = match self.inner.tables.lock().containers.get(id) {
             None => return Ok(()),
             Some(ContainerEntry::Current(linked)) => Some(linked.clone()),
-            Some(ContainerEntry::Recovered(_)) => None,
+            Some(ContainerEntry::Ended(_)) => None,
         };
         if let Some(container) = entry {
             self.inner.end(&container, Duration::ZERO).await;
@@ -492,7 +502,7 @@ impl ContainerRuntime for WasmRuntime {
     async fn container_status(&self, id: &ContainerId) -> Result<ContainerStatus, RuntimeError> {
         let tables = self.inner.tables.lock();
         let entry = tables.containers.get(id).ok_or_else(|| not_found("container", &id.0))?;
-        Ok(self.inner.status(entry))
+        Ok(entry.status())
     }
 
     async fn list_containers(
@@ -500,7 +510,7 @@ impl ContainerRuntime for WasmRuntime {
         sandbox: Option<&SandboxId>,
     ) -> Result<Vec<ContainerStatus>, RuntimeError> {
         let tables = self.inner.tables.lock();
-        let all = tables.containers.values().map(|entry| self.inner.status(entry));
+        let all = tables.containers.values().map(ContainerEntry::status);
         Ok(all.filter(|status| sandbox.is_none_or(|sandbox| status.sandbox == *sandbox)).collect())
     }
 
@@ -522,7 +532,11 @@ impl ContainerRuntime for WasmRuntime {
         id: &ContainerId,
         resources: ContainerResources,
     ) -> Result<(), RuntimeError> {
-        self.inner.container(id)?.account.set_resources(&resources);
+        match self.inner.tables.lock().containers.get(id) {
+            Some(ContainerEntry::Current(linked)) => linked.container.account.set_resources(&resources),
+            Some(ContainerEntry::Ended(_)) => {}
+            None => return Err(not_found("container", &id.0)),
+        }
         Ok(())
     }
 
@@ -540,30 +554,36 @@ impl ContainerRuntime for WasmRuntime {
     }
 
     async fn container_counters(&self, id: &ContainerId) -> sampan_cri::ContainerCounters {
-        let linked = match self.inner.tables.lock().containers.get(id) {
-            Some(ContainerEntry::Current(linked)) => linked.clone(),
-            _ => return sampan_cri::ContainerCounters::default(),
-        };
-        let slow_statements = linked.host.as_ref().and_then(|host| host.count_slow_statements());
-        sampan_cri::ContainerCounters { slow_statements, ..linked.container.counters() }
+        match self.inner.tables.lock().containers.get(id) {
+            Some(ContainerEntry::Current(linked)) => linked.counters(),
+            Some(ContainerEntry::Ended(ended)) => ended.counters.clone(),
+            None => sampan_cri::ContainerCounters::default(),
+        }
     }
 
     async fn container_stats(&self, id: &ContainerId) -> Result<ContainerStats, RuntimeError> {
         match self.inner.tables.lock().containers.get(id) {
             Some(ContainerEntry::Current(linked)) => Ok(linked.stats()),
-            Some(ContainerEntry::Recovered(_)) => Ok(ContainerStats::default()),
+            Some(ContainerEntry::Ended(ended)) => Ok(ended.stats()),
             None => Err(not_found("container", &id.0)),
         }
     }
 
     fn declares_unready(&self, id: &ContainerId) -> bool {
-        let Ok(linked) = self.inner.linked(id) else { return false };
-        linked.host.as_ref().is_some_and(|host| !host.lifecycle.is_ready())
+        match self.inner.tables.lock().containers.get(id) {
+            Some(ContainerEntry::Current(linked)) => linked.declares_unready(),
+            Some(ContainerEntry::Ended(ended)) => ended.declares_unready,
+            None => false,
+        }
     }
 
     fn problems(&self, id: &ContainerId) -> Vec<sampan_cri::Problem> {
-        let Ok(linked) = self.inner.linked(id) else { return Vec::new() };
-        linked.container.problems.published()
+        let problems = match self.inner.tables.lock().containers.get(id) {
+            Some(ContainerEntry::Current(linked)) => Some(linked.container.problems.clone()),
+            Some(ContainerEntry::Ended(ended)) => ended.problems.clone(),
+            None => None,
+        };
+        problems.map(|problems| problems.published()).unwrap_or_default()
     }
 
     async fn stops_promptly(&self, id: &ContainerId) -> bool {

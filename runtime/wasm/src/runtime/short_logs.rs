@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sampan_cri::ContainerId;
 
-use super::{Inner, WasmRuntime};
+use super::{ContainerEntry, Inner, WasmRuntime};
 use crate::container::Container;
 use crate::logs::Collectors;
 
@@ -61,7 +61,7 @@ impl Inner {
         if let Ok(container) = self.container(id) {
             container.log.flush().await;
         }
-        let status = self.tables.lock().containers.get(id).map(|entry| self.status(entry))?;
+        let status = self.tables.lock().containers.get(id).map(ContainerEntry::status)?;
         let records = self.records.clone();
         let restored =
             self.blocking("writing a log file", move || records.restore_log(&status.id, &status.log_path));

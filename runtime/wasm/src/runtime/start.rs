@@ -493,7 +493,7 @@ impl Inner {
         if let Some(host) = &linked.host {
             host.await_custom_states().await;
         }
-        linked.finish(ended, &self.records).await;
+        self.finish(linked, ended).await;
         let container = &linked.container;
         let workload = Workload::of(&container.record().pod().namespace, &container.config);
         self.abandoned.add(workload, &container.threads, Instant::now());
