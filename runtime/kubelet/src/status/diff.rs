@@ -1,5 +1,7 @@
 //! The strategic merge patch that brings a pod's status in the API to the wanted one. Pure.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::{Map, Value, json};
 
@@ -21,11 +23,24 @@ const OWNED: [&str; 14] = [
     "startTime",
 ];
 
-/// A status as JSON.
-pub fn to_json(status: &PodStatus) -> Map<String, Value> {
-    match serde_json::to_value(status) {
-        Ok(Value::Object(map)) => map,
-        _ => Map::new(),
+/// A status as a JSON string, or none. It is kept for each pod, and a tree of values would take ten times the memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StatusJson(Arc<str>);
+
+impl StatusJson {
+    /// Serialises a status.
+    pub fn of(status: &PodStatus) -> Self {
+        Self(serde_json::to_string(status).unwrap_or_default().into())
+    }
+
+    /// Whether it has no fields.
+    pub fn is_empty(&self) -> bool {
+        matches!(&*self.0, "" | "{}")
+    }
+
+    /// Its fields.
+    pub fn parse(&self) -> Map<String, Value> {
+        serde_json::from_str(&self.0).unwrap_or_default()
     }
 }
 

@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
 use sampan_client::Pace;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use tokio::sync::{Notify, Semaphore};
 
-use super::diff;
+use super::diff::{self, StatusJson};
 use crate::pod::spec;
 
 /// How many writes run at the same time.
@@ -30,12 +30,12 @@ struct Entry {
     /// The UID of the object; for a static pod that is its mirror pod's.
     object: String,
     /// The status in the API when it was last read or written.
-    current: Map<String, Value>,
+    current: StatusJson,
     /// The resource version of the object that `current` is from.
     version: u64,
     /// The last resource version that a list or a watch has delivered.
     observed: u64,
-    desired: Map<String, Value>,
+    desired: StatusJson,
     /// Whether `desired` may wait briefly for a newer status.
     can_wait: bool,
     /// Whether to delete the object after `desired` is written.
@@ -82,7 +82,7 @@ struct Target {
 
 /// The next request for a pod.
 enum Task {
-    Write { target: Target, patch: Value, desired: Map<String, Value> },
+    Write { target: Target, patch: Value, desired: StatusJson },
     Delete(Target),
     Nothing,
 }
@@ -126,7 +126,7 @@ impl StatusManager {
             }
             entry.observed = version;
         }
-        let current = || pod.status.as_ref().map(diff::to_json).unwrap_or_default();
+        let current = || pod.status.as_ref().map(StatusJson::of).unwrap_or_default();
         match entries.get_mut(uid) {
             None => {
                 entries.insert(
@@ -138,7 +138,7 @@ impl StatusManager {
                         current: current(),
                         version,
                         observed: version,
-                        desired: Map::new(),
+                        desired: StatusJson::default(),
                         can_wait: false,
                         finished: false,
                         busy: false,
@@ -164,7 +164,7 @@ impl StatusManager {
         let mut entries = self.shared.entries.lock();
         let Some(entry) = entries.get_mut(uid) else { return };
         entry.can_wait = (entry.desired.is_empty() || entry.can_wait) && is_preliminary(status);
-        entry.desired = diff::to_json(status);
+        entry.desired = StatusJson::of(status);
         if !entry.can_wait {
             entry.newer.notify_one();
         }
@@ -188,7 +188,7 @@ impl StatusManager {
     pub fn resend(&self) {
         let mut entries = self.shared.entries.lock();
         for (uid, entry) in entries.iter_mut() {
-            entry.current = Map::new();
+            entry.current = StatusJson::default();
             entry.version = 0;
             if !entry.desired.is_empty() {
                 self.start(uid, entry);
@@ -275,8 +275,8 @@ impl StatusManager {
         (entry.can_wait, entry.sending) = (false, true);
         let (namespace, name) = (entry.namespace.clone(), entry.name.clone());
         let target = Target { namespace, name, uid: entry.object.clone() };
-        let patch = (!entry.desired.is_empty())
-            .then(|| diff::patch(&entry.current, &entry.desired, &target.uid))
+        let patch = (!entry.desired.is_empty() && entry.desired != entry.current)
+            .then(|| diff::patch(&entry.current.parse(), &entry.desired.parse(), &target.uid))
             .flatten();
         if let Some(patch) = patch {
             return Task::Write { target, patch, desired: entry.desired.clone() };
@@ -293,7 +293,7 @@ impl StatusManager {
         uid: &str,
         target: &Target,
         patch: Value,
-        desired: Map<String, Value>,
+        desired: StatusJson,
     ) -> Result<(), kube::Error> {
         let api: Api<Pod> = Api::namespaced(self.shared.client.0.clone(), &target.namespace);
         let result = {
