@@ -90,6 +90,18 @@ impl NodeProcess {
         Ok(Self { child, data: data.to_owned() })
     }
 
+    /// Starts `examples/appliance` on a directory with its factory bundle.
+    pub(crate) fn spawn_appliance(appliance: &Path, device: &Path) -> Result<Self, BenchError> {
+        let child = Command::new(appliance)
+            .arg(device)
+            .args(["https-listen-port=0", "ingress-http-port=0", "ingress-https-port=0"])
+            .args(["kubelet-port=0", "node-name=bench", "cluster-cidr=10.240.0.0/16"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()?;
+        Ok(Self { child, data: device.join("data") })
+    }
+
     /// Starts a node and waits until it is Ready and the default service account exists.
     pub(crate) async fn ready(sampan: &Path, data: &Path, max_pods: usize) -> Result<Self, BenchError> {
         let mut node = Self::spawn(sampan, data, max_pods)?;
@@ -166,8 +178,10 @@ impl NodeProcess {
 
     /// Asks the process to stop and waits.
     pub(crate) fn stop(mut self) -> Result<(), BenchError> {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).map_err(std::io::Error::from)?;
+        // The appliance stops at the end of its input instead.
+        if self.child.stdin.take().is_none() {
+            crate::process::signal(&self.child, rustix::process::Signal::TERM)?;
+        }
         self.child.wait()?;
         Ok(())
     }

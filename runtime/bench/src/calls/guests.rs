@@ -5,11 +5,12 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+use kube::api::Api;
 use kube::runtime::wait::await_condition;
 use serde_json::json;
 
 use super::{Bench, per_call};
-use crate::node::{BenchError, create_pod};
+use crate::node::{BenchError, NodeProcess, create_pod};
 use crate::process;
 
 /// The calls of `modules/testguest`: each with its description, whether its size matters, and its aim.
@@ -149,16 +150,26 @@ async fn start_on_host(
 
 /// The node's CPU time for a pod that runs a command, whose output goes to its log.
 async fn as_pod(bench: &Bench<'_>, command: &[&str]) -> Result<Duration, BenchError> {
-    let name = format!("once-{}", super::draw(0..usize::MAX));
     let image = format!("bench/{}", command.first().unwrap_or(&""));
-    let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": image, "imagePullPolicy": "Never", "command": command}]});
-    let before = bench.node.cpu()?;
-    create_pod(&bench.pods(), json!({"metadata": {"name": name}, "spec": spec})).await?;
+    let container = json!({"name": "c", "image": image, "imagePullPolicy": "Never", "command": command});
+    run_to_end(&bench.node, &bench.pods(), container).await
+}
+
+/// A node's CPU time for a pod with this container, until it has succeeded.
+pub(super) async fn run_to_end(
+    node: &NodeProcess,
+    pods: &Api<Pod>,
+    container: serde_json::Value,
+) -> Result<Duration, BenchError> {
+    let name = format!("once-{}", super::draw(0..usize::MAX));
+    let spec = json!({"restartPolicy": "Never", "containers": [container]});
+    let before = node.cpu()?;
+    create_pod(pods, json!({"metadata": {"name": name}, "spec": spec})).await?;
     let has_succeeded =
         |pod: Option<&Pod>| pod.and_then(|pod| pod.status.as_ref()?.phase.as_deref()) == Some("Succeeded");
-    let ended = Box::pin(await_condition(bench.pods(), &name, has_succeeded));
+    let ended = Box::pin(await_condition(pods.clone(), &name, has_succeeded));
     match tokio::time::timeout(Duration::from_secs(120), ended).await {
-        Ok(Ok(_)) => Ok(bench.node.cpu()? - before),
+        Ok(Ok(_)) => Ok(node.cpu()? - before),
         _ => Err(BenchError::Failed(format!("the pod {name} has not succeeded"))),
     }
 }

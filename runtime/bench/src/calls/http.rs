@@ -1,4 +1,4 @@
-//! HTTP handlers beside `wasmtime serve`, the Ingress beside a direct request, the proxy beside HAProxy, and outgoing requests.
+//! HTTP handlers beside `wasmtime serve`, the Ingress beside a direct request, and the proxy beside HAProxy.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tokio::process::{Child, Command};
 
-use super::{Bench, draw, per_call};
+use super::{Bench, assemble, draw};
 use crate::http_load::wait_for_address;
 use crate::node::{BenchError, create_pod};
 use crate::report::median;
@@ -20,14 +20,6 @@ const TEXT_HANDLER_P3: &str = include_str!("../../../wasm/tests/all/text/handler
 const MAX_REUSE: usize = 1000;
 /// How many seconds each server is loaded, in turns with its peer.
 const ROUNDS: usize = 3;
-/// A script that sends requests one after the other, or at once.
-const CLIENT: &str = r#"export async function http(request) {
-  const [, how, count, to] = new URL(request.url).pathname.split("/");
-  const call = async () => (await fetch(`http://${to}/healthz`)).text();
-  if (how === "burst") await Promise.all(Array.from({ length: Number(count) }, call));
-  else for (let done = 0; done < Number(count); done++) await call();
-  return new Response("done");
-}"#;
 
 struct Case {
     what: &'static str,
@@ -90,7 +82,8 @@ pub(super) async fn handlers(bench: &mut Bench<'_>) -> Result<(), BenchError> {
             let [http, https] = expose(bench, &name, case.path).await?;
             compare(bench, through_ingress, (node, &http), (node, &pod), "1.3")?;
             let certificate = format!("ssl crt {}", bench.path("data/runtime/ingress/default.pem"));
-            let (haproxy, front) = start_haproxy(bench, "http", &certificate, pod_address).await?;
+            let (haproxy, front) =
+                start_haproxy(bench, "http", &certificate, &format!("server one {pod_address}")).await?;
             let both = [bench.node.id(), haproxy.id().unwrap_or(0)];
             compare(bench, with_tls, (node, &https), (&both, &format!("https://{front}{}", case.path)), "—")?;
         }
@@ -101,39 +94,12 @@ pub(super) async fn handlers(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Requests to one server, after bursts to others have filled the pool of connections, and before.
-pub(super) async fn outgoing(bench: &mut Bench<'_>) -> Result<(), BenchError> {
-    let what = "an outgoing request after bursts / before them";
-    if !bench.wants(what) {
-        return Ok(());
-    }
-    let mut servers = Vec::new();
-    for number in 0..4 {
-        servers
-            .push(bench.start_pod(&format!("server-{number}"), json!({"image": "sampan/hello-http"})).await?);
-    }
-    std::fs::create_dir_all(bench.path("shared/scripts"))?;
-    std::fs::write(bench.path("shared/scripts/main.js"), CLIENT)?;
-    let container =
-        json!({"image": "sampan/js", "ports": [{"containerPort": 8080}], "args": ["/data/scripts/main.js"]});
-    let client = bench.start_pod("client", container).await?;
-    await_response(&format!("http://{client}/row/0/none")).await?;
-    let send = |how: &str, count: usize, to: &SocketAddr| get(&format!("http://{client}/{how}/{count}/{to}"));
-    let in_a_row = async |to| per_call(async |count| bench.node_cpu(|| send("row", count, to))).await;
-    let [first, second, others @ ..] = servers.as_slice() else { return Ok(()) };
-    let before = in_a_row(first).await?;
-    others.iter().try_for_each(|other| send("burst", 8, other))?;
-    let after = in_a_row(second).await?;
-    bench.add(what.to_owned(), after, before, "1.1");
-    Ok(())
-}
-
 /// Creates the modules, their images, and the directories that they read.
 fn prepare(bench: &Bench<'_>) -> Result<(), BenchError> {
     let handle = format!("(call $zeros (local.get $in) (local.get $out) (i32.const {}))", draw(200..300));
-    let assemble = |text: String| wat::parse_str(text).map_err(|error| BenchError::Failed(error.to_string()));
-    let writes = assemble(TEXT_HANDLER.replace("HANDLE", &handle))?;
-    let p3 = assemble(TEXT_HANDLER_P3.replace("HANDLE", "(global.set $count (i32.const 0)) (call $answer)"))?;
+    let writes = assemble(&TEXT_HANDLER.replace("HANDLE", &handle))?;
+    let p3 =
+        assemble(&TEXT_HANDLER_P3.replace("HANDLE", "(global.set $count (i32.const 0)) (call $answer)"))?;
     for (name, module) in [("hello", HELLO), ("writes", &writes), ("p3", &p3)] {
         let file = bench.work.join(format!("{name}.wasm"));
         std::fs::write(&file, module)?;
@@ -212,22 +178,23 @@ async fn beside_haproxy(
     let url = format!("http://{address}:8080{path}");
     await_response(&url).await?;
 
-    let (haproxy, front) = start_haproxy(bench, "tcp", "", backend).await?;
+    let (haproxy, front) = start_haproxy(bench, "tcp", "", &format!("server one {backend}")).await?;
     let (node, haproxy) = ([bench.node.id()], [haproxy.id().unwrap_or(0)]);
     compare(bench, what, (&node, &url), (&haproxy, &format!("http://{front}{path}")), "—")
 }
 
-/// Starts HAProxy in front of a server, with these options for its listener. Returns it with its address.
-async fn start_haproxy(
+/// Starts HAProxy at the node's address, with these options for its listener and a line that names its backend. Returns it with
+/// its address.
+pub(super) async fn start_haproxy(
     bench: &Bench<'_>,
     mode: &str,
     options: &str,
-    backend: SocketAddr,
+    backend: &str,
 ) -> Result<(Child, SocketAddr), BenchError> {
-    let front = process::free_address()?;
+    let front = SocketAddr::new(own_address(bench).await?, process::free_address()?.port());
     let timeouts = "timeout connect 5s\n timeout client 1m\n timeout server 1m";
     let settings = format!(
-        "global\n maxconn 100\nlisten bench\n mode {mode}\n {timeouts}\n bind {front} {options}\n server one {backend}\n"
+        "global\n maxconn 100\nlisten bench\n mode {mode}\n {timeouts}\n bind {front} {options}\n {backend}\n"
     );
     let file = bench.path("haproxy.cfg");
     std::fs::write(&file, settings)?;
@@ -235,14 +202,14 @@ async fn start_haproxy(
 }
 
 /// The node's own address.
-async fn own_address(bench: &Bench<'_>) -> Result<std::net::IpAddr, BenchError> {
+pub(super) async fn own_address(bench: &Bench<'_>) -> Result<std::net::IpAddr, BenchError> {
     let node = kube::Api::<k8s_openapi::api::core::v1::Node>::all(bench.client.clone()).get("bench").await?;
     let addresses = node.status.and_then(|status| status.addresses).unwrap_or_default();
     let address = addresses.iter().find_map(|address| address.address.parse().ok());
     address.ok_or_else(|| BenchError::Failed("the node has no address".to_owned()))
 }
 
-fn get(url: &str) -> Result<(), BenchError> {
+pub(super) fn get(url: &str) -> Result<(), BenchError> {
     process::run(
         "curl",
         &["--silent", "--show-error", "--fail", "--noproxy", "*", "--output", "/dev/null", url],

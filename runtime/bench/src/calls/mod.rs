@@ -2,9 +2,11 @@
 //! whole process. The sizes of the inputs are drawn anew for each run, so that nothing is tuned to them.
 
 mod commands;
+mod firmware;
 mod guests;
 mod http;
 mod messages;
+mod outgoing;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
@@ -53,6 +55,8 @@ struct Row {
 }
 
 pub(crate) async fn run(options: Options<'_>) -> Result<(), BenchError> {
+    let rows = Vec::from_iter(firmware::interface(&options).await?);
+
     let directory = tempfile::tempdir()?;
     let work = directory.path().to_owned();
     let ingress_ports @ [http, https] = [process::free_address()?.port(), process::free_address()?.port()];
@@ -63,12 +67,12 @@ pub(crate) async fn run(options: Options<'_>) -> Result<(), BenchError> {
     node.wait_account().await?;
     let client = node.client().await?;
     let sizes = [draw(32..256), draw(32_000..64_000)];
-    let mut bench = Bench { options, node, client, ingress_ports, work, sizes, rows: Vec::new() };
+    let mut bench = Bench { options, node, client, ingress_ports, work, sizes, rows };
 
     guests::wasi(&mut bench).await?;
     guests::interfaces(&mut bench).await?;
     http::handlers(&mut bench).await?;
-    http::outgoing(&mut bench).await?;
+    outgoing::requests(&mut bench).await?;
     messages::handler(&mut bench).await?;
     commands::run(&mut bench).await?;
 
@@ -81,6 +85,10 @@ pub(crate) async fn run(options: Options<'_>) -> Result<(), BenchError> {
 
 fn draw(range: Range<usize>) -> usize {
     range.start + RandomState::new().hash_one(()) as usize % range.len()
+}
+
+fn assemble(text: &str) -> Result<Vec<u8>, BenchError> {
+    wat::parse_str(text).map_err(|error| BenchError::Failed(error.to_string()))
 }
 
 /// The CPU time of one call, in seconds. `repeat` makes so many, and returns the CPU time of that with its preparations.
@@ -101,9 +109,15 @@ async fn per_call(
     }
 }
 
+impl Options<'_> {
+    fn wants(&self, what: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|part| what.contains(part))
+    }
+}
+
 impl Bench<'_> {
     fn wants(&self, what: &str) -> bool {
-        self.options.only.is_empty() || self.options.only.iter().any(|part| what.contains(part))
+        self.options.wants(what)
     }
 
     fn add(&mut self, what: String, own: f64, peer: f64, aim: &'static str) {
