@@ -1,8 +1,6 @@
-//! Requests per second of the HTTP pod, compared with a plain hyper server in the same run, and
-//! the time of the first request to an idle pod.
+//! The time of the first request to an idle HTTP pod, and the load that other sections put on such a pod.
 //! The guest reads no files for the requested path, so only HTTP and the guest are measured.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,13 +11,12 @@ use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::Api;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 use crate::node::{BenchError, NodeProcess, create_http_pod};
-use crate::report::{median, millis, percentile, row};
+use crate::report::{percentile, row};
 
 const CONNECTIONS: usize = 16;
-const ROUNDS: usize = 3;
 const ROUND: Duration = Duration::from_secs(4);
 /// How many idle pods get a first request.
 const IDLE_PODS: usize = 31;
@@ -30,28 +27,8 @@ pub(crate) async fn run(sampan: &Path) -> Result<(), BenchError> {
     let directory = tempfile::tempdir()?;
     let node = NodeProcess::ready(sampan, &directory.path().join("data"), 250).await?;
     let pods: Api<Pod> = Api::default_namespaced(node.client().await?);
-    create_http_pod(&pods, "web").await?;
-    let (pod, plain, mut times) = compare(wait_for_address(&pods, "web").await?, plain_server()?).await?;
-    row("HTTP pod, requests per second", format!("{pod:.0}"), "—");
-    row("plain hyper in the same run", format!("{plain:.0}"), "—");
-    row("HTTP pod / plain hyper", format!("{:.2}", pod / plain), "0.5");
-    row("HTTP pod, p50", millis(percentile(&mut times, 0.5)), "—");
-    row("HTTP pod, p99", millis(percentile(&mut times, 0.99)), "—");
     first_requests(&pods).await?;
     node.stop()
-}
-
-/// Loads a pod and another server in turns; returns the median rate of each, and the times of the pod's requests.
-async fn compare(pod: SocketAddr, other: SocketAddr) -> Result<(f64, f64, Vec<Duration>), BenchError> {
-    let (mut of_pod, mut of_other, mut times) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..ROUNDS {
-        of_other.push(load(other).await?.len());
-        let round = load(pod).await?;
-        of_pod.push(round.len());
-        times.extend(round);
-    }
-    let rate = |counts: &[usize]| median(counts.iter().map(|count| *count as f64)) / ROUND.as_secs_f64();
-    Ok((rate(&of_pod), rate(&of_other), times))
 }
 
 /// Measures connection and request together, at pods that have no instance.
@@ -90,32 +67,6 @@ pub(crate) async fn wait_for_address(pods: &Api<Pod>, name: &str) -> Result<Sock
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Err(BenchError::Failed("the HTTP pod did not run".to_owned()))
-}
-
-/// Starts hyper on threads of its own, as the pod has them: on the client's threads it would never have to be woken.
-fn plain_server() -> Result<SocketAddr, BenchError> {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-    let address = listener.local_addr()?;
-    listener.set_nonblocking(true)?;
-    // It serves until the benchmark ends.
-    let _threads = Box::leak(Box::new(tokio::runtime::Runtime::new()?)).enter();
-    let listener = TcpListener::from_std(listener)?;
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            drop(stream.set_nodelay(true));
-            tokio::spawn(async move {
-                let service = hyper::service::service_fn(|_| async {
-                    Ok::<_, Infallible>(http::Response::new(Full::new(Bytes::from_static(b"hello\n"))))
-                });
-                drop(
-                    hyper::server::conn::http1::Builder::new()
-                        .serve_connection(TokioIo::new(stream), service)
-                        .await,
-                );
-            });
-        }
-    });
-    Ok(address)
 }
 
 /// Sends requests on all connections for a round; returns the time of each.

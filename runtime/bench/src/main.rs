@@ -155,9 +155,10 @@ enum Section {
     Exec,
     /// Operations inside running pods: commands, files, logs and probes; and the size of the toolbox
     Inside,
+    /// The first request to an HTTP pod that has no instance
     Http,
     /// Each thing that a guest or a user calls, beside its peer, the worst first; needs wasmtime, wrk, curl, HAProxy, Mosquitto
-    /// with its clients, a C compiler and SQLite's headers
+    /// with its clients, a C compiler, SQLite's headers, and examples/appliance in the directory of --sampan
     Calls,
     /// Programs, their compilation and CPU limits beside wasmtime; needs wasmtime and --program
     Wasmtime,

@@ -1,4 +1,4 @@
-//! The ingress beside nginx, services beside a DNAT rule of nftables, and the overlay network beside vxlan. The
+//! The ingress to a Linux pod beside nginx, services beside a DNAT rule of nftables, and the overlay network beside vxlan. The
 //! candidates take turns; the median counts.
 
 pub(crate) mod services;
@@ -40,40 +40,34 @@ pub(crate) async fn run(sampan: &Path, rounds: usize, seconds: u64) -> Result<()
 
 async fn ingress(site: &Site, load: Load) -> Result<(), BenchError> {
     let (here, address) = (&site.server.namespace, site.server.address.parse().map_err(failed)?);
-    for (name, kind, pod) in [("linux", "Linux", (BACKEND, HTTP).into()), ("wasm", "WebAssembly", site.web)] {
-        site.service(name, pod, Some("server")).await?;
-        let backend = json!({"service": {"name": name, "port": {"number": 80}}});
-        let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
-        let spec = json!({"rules": [{"host": name, "http": {"paths": paths}}]});
-        site.create(
-            "apis/networking.k8s.io/v1",
-            "ingresses",
-            &json!({"metadata": {"name": name}, "spec": spec}),
-        )
+    let (name, pod) = ("linux", SocketAddr::from((BACKEND, HTTP)));
+    site.service(name, pod, Some("server")).await?;
+    let backend = json!({"service": {"name": name, "port": {"number": 80}}});
+    let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
+    let spec = json!({"rules": [{"host": name, "http": {"paths": paths}}]});
+    site.create("apis/networking.k8s.io/v1", "ingresses", &json!({"metadata": {"name": name}, "spec": spec}))
         .await?;
-        // The same headers as the ingress sends.
-        let headers = [
-            "Connection ''",
-            "Host $host",
-            "X-Real-IP $remote_addr",
-            "X-Forwarded-For $remote_addr",
-            "X-Forwarded-Host $host",
-            "X-Forwarded-Port $server_port",
-            "X-Forwarded-Proto $scheme",
-            "X-Forwarded-Scheme $scheme",
-            "X-Scheme $scheme",
-        ];
-        let headers = headers.map(|header| format!("proxy_set_header {header};")).concat();
-        let config = format!(
-            "upstream pod {{ server {pod}; keepalive 64; keepalive_requests 1000000; }} \
-             server {{ listen {address}:81; location / {{ proxy_pass http://pod; proxy_http_version 1.1; {headers} }} }}"
-        );
-        let _nginx = site.nginx(here, &config)?;
-        let both = [81, 80].map(|port| SocketAddr::new(address, port));
-        let what = format!("ingress to a {kind} pod / nginx, requests per second");
-        load.compare(&what, "0.8", both, |to| load.requests(here, to, name, &[]))?;
-    }
-    Ok(())
+    // The same headers as the ingress sends.
+    let headers = [
+        "Connection ''",
+        "Host $host",
+        "X-Real-IP $remote_addr",
+        "X-Forwarded-For $remote_addr",
+        "X-Forwarded-Host $host",
+        "X-Forwarded-Port $server_port",
+        "X-Forwarded-Proto $scheme",
+        "X-Forwarded-Scheme $scheme",
+        "X-Scheme $scheme",
+    ];
+    let headers = headers.map(|header| format!("proxy_set_header {header};")).concat();
+    let config = format!(
+        "upstream pod {{ server {pod}; keepalive 64; keepalive_requests 1000000; }} \
+         server {{ listen {address}:81; location / {{ proxy_pass http://pod; proxy_http_version 1.1; {headers} }} }}"
+    );
+    let _nginx = site.nginx(here, &config)?;
+    let both = [81, 80].map(|port| SocketAddr::new(address, port));
+    let what = "ingress to a Linux pod / nginx, requests per second";
+    load.compare(what, "0.8", both, |to| load.requests(here, to, name, &[]))
 }
 
 async fn proxy(site: &Site, Pod(client): &Pod, load: Load) -> Result<(), BenchError> {
@@ -84,13 +78,16 @@ async fn proxy(site: &Site, Pod(client): &Pod, load: Load) -> Result<(), BenchEr
     let unused = Cell::new(10_u8);
     // An endpoint without a node is always reached through the proxy in user space.
     for (name, node) in [("kernel", Some("server")), ("userspace", None)] {
-        let bulk = site.service(&format!("{name}-bulk"), (BACKEND, IPERF).into(), node).await?;
         let web = site.service(name, (BACKEND, HTTP).into(), node).await?;
         let what = |unit: &str| format!("service ({name}) / nftables DNAT, {unit}");
-        load.compare(&what("requests per second"), "0.7", [peer(HTTP), web], |to| {
-            load.requests(client, to, name, &[])
-        })?;
-        load.compare(&what("Mbit/s"), "0.7", [peer(IPERF), bulk], |to| load.megabits(client, to))?;
+        // The section `calls` compares the requests and bytes of the proxy in user space with HAProxy's.
+        if node.is_some() {
+            let bulk = site.service("bulk", (BACKEND, IPERF).into(), node).await?;
+            load.compare(&what("requests per second"), "0.7", [peer(HTTP), web], |to| {
+                load.requests(client, to, name, &[])
+            })?;
+            load.compare(&what("Mbit/s"), "0.7", [peer(IPERF), bulk], |to| load.megabits(client, to))?;
+        }
         load.compare(&what("connections per second, none failed"), "10,000", [peer(HTTP), web], |to| {
             // The kernel tracks closed connections for two minutes, and those of an earlier round would collide.
             let client = site.pod(0, unused.replace(unused.get().saturating_add(1)))?;
