@@ -26,7 +26,7 @@ for guest in "${@%/Cargo.toml}"; do
     forward) RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=524288" build forward wasm32-wasip2 forward ;;
     # SQLite is written in C: it needs clang and the headers of wasi-libc.
     sqlite) CC_wasm32_wasip1=${WASI_CC:-clang} CFLAGS_wasm32_wasip1="-isystem ${WASI_HEADERS:-/usr/include/wasm32-wasi}" \
-      LIBSQLITE3_FLAGS="-USQLITE_ENABLE_LOAD_EXTENSION -USQLITE_ENABLE_FTS3 -DSQLITE_OMIT_LOAD_EXTENSION" \
+      LIBSQLITE3_FLAGS="-USQLITE_ENABLE_LOAD_EXTENSION -USQLITE_ENABLE_FTS3 -DSQLITE_OMIT_LOAD_EXTENSION -DHAVE_PREAD -DHAVE_PWRITE" \
       RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=524288" build sqlite wasm32-wasip1 sqlite ;;
     # So is QuickJS. Small functions take a node less memory to compile.
     # The checksum makes Cargo notice a change of the header. The addresses are compressed as for opcua.

@@ -3,6 +3,7 @@
 
 mod locks;
 mod protocol;
+mod turn;
 
 use std::fs;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -15,8 +16,6 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, ToSql, params_from_iter};
 
 use self::protocol::{End, Failure, Request, Response, State, Value};
 
-/// How long a statement waits for the lock of another program.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A page is sent once it has so many bytes.
 const PAGE_BYTES: usize = 16 << 10;
 
@@ -111,7 +110,8 @@ fn main() -> io::Result<()> {
         let mut message = vec![0; u32::from_le_bytes(length) as usize];
         input.read_exact(&mut message)?;
         let mut page = Page::default();
-        let columns = match (postcard::from_bytes(&message).map_err(io::Error::other)?, &connection) {
+        let (turn, request) = postcard::from_bytes(&message).map_err(io::Error::other)?;
+        let columns = turn::run(turn, || match (request, &connection) {
             (Request::Open { database, script }, _) => {
                 connection = None;
                 open(&database, &script).map(|opened| {
@@ -126,7 +126,7 @@ fn main() -> io::Result<()> {
             (Request::Execute { .. } | Request::Explain { .. }, None) => {
                 Err(Failure::Other("the database is not open".to_owned()))
             }
-        };
+        });
         let state = connection.as_ref().map_or_else(State::default, |connection| State {
             is_in_transaction: !connection.is_autocommit(),
             last_insert_rowid: connection.last_insert_rowid(),
@@ -139,8 +139,8 @@ fn main() -> io::Result<()> {
 
 fn open(database: &str, script: &str) -> Result<Connection, Failure> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags_and_vfs(database, flags, locks::VFS)?;
-    connection.busy_timeout(BUSY_TIMEOUT)?;
+    let mut connection = Connection::open_with_flags_and_vfs(database, flags, locks::VFS)?;
+    turn::attach(&mut connection)?;
     // This also rolls back what a killed connection has left.
     let pages: i64 = connection.query_row("PRAGMA page_count", [], |row| row.get(0))?;
     if pages > 0 {
@@ -151,6 +151,10 @@ fn open(database: &str, script: &str) -> Result<Connection, Failure> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(connection),
         read => read.map_err(|error| failed(&error))?,
     };
+    // Another connection may be running the script.
+    if turn::is_absent() {
+        return Err(Failure::NeedsTurn);
+    }
     // A script that stops halfway leaves the database empty, unless it has transactions of its own, as dumps do.
     let text = text.trim_start_matches('\u{feff}');
     let has_transactions = text.lines().any(|line| line.trim().to_ascii_uppercase().starts_with("COMMIT"));
@@ -190,6 +194,9 @@ fn execute(
 ) -> Result<Vec<String>, Failure> {
     let mut statement = connection.prepare_cached(statement)?;
     page.is_write = !statement.readonly();
+    if page.is_write && turn::is_absent() {
+        return Err(Failure::NeedsTurn);
+    }
     // A statement that writes must get to its end, where it commits.
     let max_bytes = if page.is_write { u64::MAX } else { max_bytes };
     let mut rows = statement.query(params_from_iter(parameters))?;

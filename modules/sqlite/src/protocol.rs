@@ -3,7 +3,15 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A request of the node, which has locked the database.
+/// Whether the node's other connections wait with their writes. It precedes each request.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Turn {
+    Held,
+    /// The request may only read.
+    Absent,
+}
+
+/// A request of the node.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Closes the connection if there is one, and opens a database. The script fills that if it is empty and the script exists.
@@ -48,6 +56,8 @@ pub(crate) enum Failure {
     Full,
     /// The result has more bytes than the request allows.
     TooLarge,
+    /// The request has changed nothing, and must be repeated in the connection's turn.
+    NeedsTurn,
     /// SQLite's message.
     Other(String),
 }

@@ -44,7 +44,8 @@ use self::estimate::Estimate;
 pub(crate) use self::file_threads::{AbandonedThreads, FileThreads, Workload};
 pub(crate) use self::files::MemoryFiles;
 pub(crate) use self::guest_threads::GuestThreads;
-use self::heap::{Heap, Owner};
+use self::heap::Heap;
+pub(crate) use self::heap::Owner;
 pub(crate) use self::instance::{
     Accounted, Idle, InstanceAccount, count_asynchronous_streams, enforce, reserve_descriptor,
     take_due_census,
@@ -225,6 +226,11 @@ impl Account {
     /// The bytes in use now.
     pub(crate) fn used(&self) -> u64 {
         self.sync_with_node(&mut self.usage.lock())
+    }
+
+    /// The bytes that its limit leaves.
+    pub(crate) fn free(&self) -> u64 {
+        self.limit().saturating_sub(self.used())
     }
 
     /// The most bytes that were in use so far.

@@ -26,11 +26,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(8));
 /// All bytes that SQLite locks: the pending byte, the reserved byte, and those of readers.
 pub(crate) const SQLITE_BYTES: Bytes = Bytes { start: 0x4000_0000, length: 512 };
-/// The byte after these, by which the node's own connections to a database take turns.
+/// Those of them that readers share, and that a writer locks for its commit.
+pub(crate) const READER_BYTES: Bytes = Bytes { start: SQLITE_BYTES.start + 2, length: 510 };
+/// The byte after them, by which the node's own connections to a database take turns to write.
 pub(crate) const TURN_BYTE: Bytes = Bytes { start: SQLITE_BYTES.start + SQLITE_BYTES.length, length: 1 };
 
 /// A range of a file. With a length of 0 it has no end.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Bytes {
     pub start: i64,
     pub length: i64,

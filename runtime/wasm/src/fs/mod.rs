@@ -26,6 +26,7 @@ mod plan;
 mod preopens;
 mod quota;
 mod scratch;
+pub(crate) mod snapshot;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

@@ -94,6 +94,46 @@ async fn a_large_result_is_read_in_little_memory_and_stops_no_writer() {
 }
 
 #[tokio::test]
+async fn a_query_that_never_ends_stops_no_writer_and_no_other_reader() {
+    let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
+    guest.check(&[("sql default CREATE TABLE t (n)|INSERT INTO t VALUES (1)", "[]")]).await;
+    let endless = format!("sql default {FOR_EVER} SELECT max(i + t.n) FROM n CROSS JOIN t");
+    let id = guest.start(&[&endless]).await;
+    let database = fs::File::open(guest.node.path("volume/default.db")).unwrap();
+    // Opening the database locks it too, but only for a moment.
+    let mut locked = 0;
+    while locked < 20 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        locked = if has_reader(&database) { locked + 1 } else { 0 };
+    }
+    let table = [
+        ("sql default INSERT INTO t VALUES (2)", "[]"),
+        ("sql default SELECT sum(n) FROM t", "[[Value::Integer(3)]]"),
+    ];
+    guest.check(&table).await;
+    assert!(has_reader(&database), "other programs must not write during the query");
+    guest.node.runtime.stop_container(&id, Duration::ZERO).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_long_read_sees_one_moment_while_a_writer_changes_every_row() {
+    // With the smaller limit, the old rows do not fit into the reader's memory.
+    for limit in [64 << 20, 6 << 20] {
+        let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
+        let fill =
+            format!("sql default CREATE TABLE t AS {FOR_EVER} SELECT 0 v, zeroblob(3000) FROM n LIMIT 500");
+        guest.check(&[(&fill, "[]")]).await;
+        let writer = guest.start(&["sql default UPDATE t SET v = v + 1"; 10]).await;
+        guest.config.resources.memory_limit_bytes = Some(limit);
+        let slowly = format!("({FOR_EVER} SELECT i FROM n WHERE i > 100 + 0 * v LIMIT 1)");
+        let read =
+            format!("sql default PRAGMA cache_size = 2|SELECT count(DISTINCT v), count({slowly}) FROM t");
+        guest.check(&[(read.as_str(), "[[Value::Integer(1), Value::Integer(500)]]"); 3]).await;
+        assert_eq!(guest.output(&writer).await, ["[]"; 10]);
+    }
+}
+
+#[tokio::test]
 async fn a_connection_gets_nothing_of_the_previous_one() {
     let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
     let table = [
@@ -137,13 +177,23 @@ async fn a_slow_statement_is_logged_with_its_plan_and_counted() {
 /// Locks the database as SQLite's readers do. A lock of the process would end when the node closes the file.
 fn lock_as_reader(guest: &Guest) -> fs::File {
     let reader = fs::File::open(guest.node.path("volume/default.db")).unwrap();
-    let readers =
-        libc::flock { l_type: libc::F_RDLCK as _, l_whence: 0, l_start: 0x4000_0002, l_len: 510, l_pid: 0 };
+    call_on_readers_bytes(&reader, libc::F_OFD_SETLK, libc::F_RDLCK);
+    reader
+}
+
+fn has_reader(database: &fs::File) -> bool {
+    call_on_readers_bytes(database, libc::F_OFD_GETLK, libc::F_WRLCK) == libc::F_RDLCK
+}
+
+/// Returns the kind of lock that the call leaves in its argument.
+fn call_on_readers_bytes(file: &fs::File, command: i32, kind: i32) -> i32 {
+    let mut range =
+        libc::flock { l_type: kind as _, l_whence: 0, l_start: 0x4000_0002, l_len: 510, l_pid: 0 };
     #[allow(unsafe_code, reason = "rustix locks only whole files")]
     // SAFETY: the descriptor is open, and the command takes this structure.
-    let result = unsafe { libc::fcntl(reader.as_raw_fd(), libc::F_OFD_SETLK, &raw const readers) };
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut range) };
     assert_eq!(result, 0);
-    reader
+    range.l_type.into()
 }
 
 async fn await_journal(guest: &Guest, id: &sampan_cri::ContainerId) {

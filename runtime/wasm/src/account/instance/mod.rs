@@ -159,7 +159,7 @@ impl InstanceAccount {
     }
 
     /// The container's account.
-    pub(super) fn container(&self) -> &Arc<Account> {
+    pub(crate) fn container(&self) -> &Arc<Account> {
         &self.account
     }
 

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::protocol::{End, Request, Response};
+use super::protocol::{End, Request, Response, Turn};
 use super::rows::Rows;
 use crate::account::InstanceAccount;
 use crate::container::Container;
@@ -52,7 +52,7 @@ impl Engine {
     pub(super) async fn exchange(
         &mut self,
         container: &Container,
-        request: &Request,
+        request: (Turn, &Request),
         rows: Rows,
     ) -> io::Result<(End, Rows)> {
         if std::mem::replace(&mut self.has_failed, true) {
@@ -82,10 +82,10 @@ async fn round_trip(
     requests: &Pipe,
     responses: &Pipe,
     container: &Container,
-    request: &Request,
+    request: (Turn, &Request),
     mut rows: Rows,
 ) -> io::Result<(End, Rows)> {
-    let message = postcard::to_vec(request).map_err(io::Error::other)?;
+    let message = postcard::to_vec(&request).map_err(io::Error::other)?;
     let prefix = u32::try_from(message.len()).map_err(io::Error::other)?.to_le_bytes();
     requests.write([&prefix[..], &message].concat().into()).await;
     // The decoded values take many times the bytes of the smallest ones.

@@ -82,6 +82,7 @@ impl From<Failure> for Error {
         match failure {
             Failure::Full => Self::DatabaseFull,
             Failure::TooLarge => Self::Io("the result is too large".to_owned()),
+            Failure::NeedsTurn => Self::Io("database is locked".to_owned()),
             Failure::Other(message) => Self::Io(message),
         }
     }
@@ -136,7 +137,7 @@ impl Connection {
         let mut session = slot.take().ok_or(Error::InvalidConnection)?;
         let in_memory = if max_bytes <= room(session.account()) { u64::MAX } else { FIRST_BYTES };
         let request = Request::Execute { statement, parameters, max_bytes };
-        let result = session.exchange(&request, Rows::new(in_memory)).await?;
+        let result = session.exchange(&request, in_memory).await?;
         *slot = Some(session);
         result.map_err(|failure| match failure {
             Failure::TooLarge => Error::Io(format!("the result is larger than {max_bytes} bytes")),
@@ -173,7 +174,7 @@ impl Connection {
 
 /// The memory for a result, which is in the node's memory and in the guest's at the same time.
 fn room(account: &Account) -> u64 {
-    (account.limit().saturating_sub(account.used()) / 2).max(MIN_RESULT_BYTES)
+    (account.free() / 2).max(MIN_RESULT_BYTES)
 }
 
 /// The next page of a result.

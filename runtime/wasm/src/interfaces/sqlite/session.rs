@@ -1,5 +1,6 @@
 //! One connection to a database. SQLite takes its usual locks. Beside that, the node's sessions of a database take turns
-//! for each statement or transaction, so that none of them fails because another one has begun to write.
+//! for each write or transaction, so that none of them fails because another one has begun to write. A lone read takes no turn, and
+//! goes on with a [snapshot](crate::fs::snapshot) if it is long.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 use sampan_resources::Lease;
 
 use super::engine::Engine;
-use super::protocol::{Failure, Request, State, Value};
+use super::protocol::{Failure, Request, State, Turn, Value};
 use super::rows::Rows;
 use crate::account::{Account, time_waited};
 use crate::container::state_directory::StateKind;
@@ -34,6 +35,7 @@ pub(super) struct Session {
     engine: Engine,
     /// It is dropped after the engine, so that the turn lasts as long as that can write. `None` if it can only be read.
     database: Option<Arc<Handle>>,
+    turn: Turn,
     /// The stem of the database's file.
     name: String,
     /// The state after the last response.
@@ -91,44 +93,66 @@ impl Session {
 
         let request = Request::Open { database: path, script: format!("{SCRIPTS}/{name}.sql") };
         let state = State::default();
-        let mut session =
-            Self { engine, database, name, state, container, host, _leases: [command_slot, descriptor] };
-        Ok(session.exchange(&request, Rows::default()).await?.map(|_| session))
+        let mut session = Self {
+            engine,
+            database,
+            turn: Turn::Absent,
+            name,
+            state,
+            container,
+            host,
+            _leases: [command_slot, descriptor],
+        };
+        Ok(session.exchange(&request, 0).await?.map(|_| session))
     }
 
     pub(super) fn account(&self) -> &Account {
         &self.container.account
     }
 
-    /// Sends a request and returns `rows` with its result.
+    /// Sends a request and returns its result, of which `memory_bytes` stay in memory.
     ///
     /// # Errors
     /// When the guest has ended or must end. The session must then be dropped, and so it must if this is cancelled.
     pub(super) async fn exchange(
         &mut self,
         request: &Request,
-        rows: Rows,
+        memory_bytes: u64,
     ) -> io::Result<Result<Rows, Failure>> {
-        if !self.state.is_in_transaction
+        if !self.state.is_in_transaction {
+            match self.attempt(request, memory_bytes).await? {
+                Err(Failure::NeedsTurn) => {}
+                result => return Ok(result),
+            }
+        }
+        if self.turn == Turn::Absent
             && let Some(database) = &self.database
             && lock::exclusive_range(database, TURN_BYTE).await.is_err()
         {
-            return Ok(Err(Failure::Other("database is locked".to_owned())));
+            return Ok(Err(Failure::NeedsTurn));
         }
+        self.turn = Turn::Held;
+        let result = self.attempt(request, memory_bytes).await?;
+        if !self.state.is_in_transaction {
+            self.turn = Turn::Absent;
+            if let Some(database) = &self.database {
+                database.run_briefly(|file| lock::try_set(file, Lock::Unlocked, TURN_BYTE)).await?;
+            }
+        }
+        Ok(result)
+    }
+
+    async fn attempt(&mut self, request: &Request, memory_bytes: u64) -> io::Result<Result<Rows, Failure>> {
         let began = Instant::now();
         let waited = time_waited();
-        let (end, rows) = self.engine.exchange(&self.container, request, rows).await?;
+        let rows = Rows::new(memory_bytes);
+        let (end, rows) = self.engine.exchange(&self.container, (self.turn, request), rows).await?;
         self.state = end.state;
         let took = began.elapsed().saturating_sub(time_waited().saturating_sub(waited));
         if let Request::Execute { statement, .. } = request
             && took >= SLOW_STATEMENT
         {
             self.report_slow(statement, took).await;
-        }
-        if !self.state.is_in_transaction
-            && let Some(database) = &self.database
-        {
-            database.run_briefly(|file| lock::try_set(file, Lock::Unlocked, TURN_BYTE)).await?;
         }
         Ok(end.columns.map(|columns| rows.with_columns(columns)))
     }
@@ -150,7 +174,8 @@ impl Session {
 
     async fn explain(&mut self, statement: &str) -> io::Result<String> {
         let request = Request::Explain { statement: statement.to_owned() };
-        let (_, mut plan) = self.engine.exchange(&self.container, &request, Rows::new(u64::MAX)).await?;
+        let (_, mut plan) =
+            self.engine.exchange(&self.container, (self.turn, &request), Rows::new(u64::MAX)).await?;
         let steps = plan.next().await?.into_iter().flatten().filter_map(|step| match step {
             Value::Text(detail) => Some(detail),
             _ => None,

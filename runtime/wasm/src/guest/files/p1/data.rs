@@ -1,5 +1,7 @@
 //! Reads, writes and seeks.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use wasmtime::Linker;
 use wasmtime_wasi::p1::types::{Ciovec, Errno, Fdflags, Whence};
@@ -16,13 +18,13 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
     define!(linker, fd_read(fd: u32, vector: u32, count: u32, result: u32), |call| {
         let file = call.descriptor(fd)?;
         let offset = call.slot(fd)?.offset;
-        let read = call.read(&file, offset, vector, count).await?;
+        let read = call.read(fd, &file, offset, vector, count).await?;
         call.slot(fd)?.offset = offset.saturating_add(read as u64);
         call.set_count(result, read)
     });
     define!(linker, fd_pread(fd: u32, vector: u32, count: u32, offset: u64, result: u32), |call| {
         let file = call.seekable(fd)?;
-        let read = call.read(&file, offset, vector, count).await?;
+        let read = call.read(fd, &file, offset, vector, count).await?;
         call.set_count(result, read)
     });
     define!(linker, fd_write(fd: u32, vector: u32, count: u32, result: u32), |call| {
@@ -44,10 +46,10 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
         let offset = call.seek(fd, 0, Whence::Cur).await?;
         call.set(result, offset)
     });
-    define!(linker, fd_filestat_set_size(fd: u32, size: u64), |call| Ok(call
-        .descriptor(fd)?
-        .resize(size)
-        .await?));
+    define!(linker, fd_filestat_set_size(fd: u32, size: u64), |call| {
+        call.preserve(fd, size..u64::MAX).await?;
+        Ok(call.descriptor(fd)?.resize(size).await?)
+    });
     define!(linker, fd_sync(fd: u32), |call| Ok(call.descriptor(fd)?.sync().await?));
     define!(linker, fd_datasync(fd: u32), |call| Ok(call.descriptor(fd)?.sync_data().await?));
     define!(linker, fd_advise(fd: u32, _: u64, _: u64, _: i32), |call| Ok(call.descriptor(fd)?.advise()?));
@@ -96,6 +98,7 @@ impl Call<'_> {
     /// Reads into a vector, and returns how many bytes.
     async fn read(
         &mut self,
+        fd: u32,
         file: &Descriptor,
         offset: u64,
         vector: u32,
@@ -103,7 +106,11 @@ impl Call<'_> {
     ) -> Result<usize, Failure> {
         let buffers = self.buffers(vector, count)?;
         let room = buffers.iter().fold(0, |room: usize, buffer| room.saturating_add(buffer.len() as usize));
-        let bytes = file.read(offset, room.min(self.fuel)).await?;
+        let room = room.min(self.fuel);
+        let mut bytes = file.read(offset, room).await?;
+        if let Some(snapshot) = &self.slot(fd)?.snapshot {
+            snapshot.restore(offset, room, &mut bytes)?;
+        }
         let mut rest = bytes.as_slice();
         for buffer in buffers {
             let (part, later) = rest.split_at(rest.len().min(buffer.len() as usize));
@@ -132,6 +139,8 @@ impl Call<'_> {
         while done < i32::MAX as usize - MAX_WRITE
             && let Some(piece) = self.gather(&buffers, done)?
         {
+            let at = offset.saturating_add(done as u64);
+            self.preserve(fd, at..at.saturating_add(piece.len() as u64)).await?;
             match file.write(start.after(done), piece).await {
                 Ok((count, behind)) => (done, end) = (done + count, behind),
                 Err(error) if done == 0 => return Err(error.into()),
@@ -140,6 +149,15 @@ impl Call<'_> {
             }
         }
         Ok((done, end))
+    }
+
+    /// Lets the file's snapshots copy bytes that are about to change.
+    async fn preserve(&mut self, fd: u32, bytes: Range<u64>) -> Result<(), Failure> {
+        if let Some(loan) = &self.slot(fd)?.loan {
+            // Few calls have a loan, so the others' futures stay small.
+            Box::pin(loan.preserve(bytes)).await;
+        }
+        Ok(())
     }
 
     /// The next piece of a vector after `skipped` bytes. A line that C writes from two buffers is thus appended whole, and

@@ -1,25 +1,67 @@
-//! Locks on ranges of files, which preview 1 lacks. The node's SQLite imports them in place of `fcntl`.
+//! Locks on ranges of files, which preview 1 lacks, and snapshots. The node's SQLite imports them in place of `fcntl`.
+
+use std::fs::File;
 
 use wasmtime::Linker;
 use wasmtime_wasi::p1::types::Errno;
 
-use super::{Failure, define};
-use crate::fs::lock::{self, Bytes, Lock};
+use super::{Failure, Slot, define};
+use crate::fs::lock::{self, Bytes, Lock, READER_BYTES};
+use crate::fs::snapshot::{Loan, Snapshot};
 use crate::guest::CoreGuest;
 
 const MODULE: &str = "sampan_locks";
+/// The most old content that a reader keeps for writers' sake.
+const MAX_SNAPSHOT_BYTES: u64 = 16 << 20;
 
-/// Both functions fail with `EAGAIN` if another lock is in the way.
+/// The functions for locks fail with `EAGAIN` if another lock is in the way.
 pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<()> {
     define!(linker, in MODULE, set_lock(fd: u32, kind: u32, start: i64, length: i64), |call| {
         let (kind, bytes) = request(kind, Bytes { start, length })?;
-        granted(call.descriptor(fd)?.file()?.run_briefly(move |file| lock::try_set(file, kind, bytes)).await?)
+        granted(call.slot(fd)?.set_lock(kind, bytes).await?)
+    });
+    define!(linker, in MODULE, begin_snapshot(fd: u32), |call| {
+        let max_bytes = (call.account.container().free() / 4).min(MAX_SNAPSHOT_BYTES);
+        let slot = call.slot(fd)?;
+        if slot.snapshot.is_none() {
+            slot.snapshot = Some(Snapshot::begin(slot.descriptor.file()?, max_bytes).await?);
+        }
+        Ok(())
     });
     define!(linker, in MODULE, test_lock(fd: u32, kind: u32, start: i64, length: i64), |call| {
         let (kind, bytes) = request(kind, Bytes { start, length })?;
         granted(call.descriptor(fd)?.file()?.run_briefly(move |file| lock::is_free(file, kind, bytes)).await?)
     });
     Ok(())
+}
+
+impl Slot {
+    /// Changes a lock, which ends the file's snapshot and its loan. Returns false if another lock is in the way.
+    async fn set_lock(&mut self, kind: Lock, bytes: Bytes) -> Result<bool, Failure> {
+        // What the reader has seen may be out of date, so it must not write.
+        if kind == Lock::Exclusive && self.snapshot.is_some() {
+            return Ok(false);
+        }
+        let handle = self.descriptor.file()?.clone();
+        let snapshot = self.snapshot.take();
+        let loan = self.loan.take();
+        let change = move |file: &File| {
+            if let Some(snapshot) = snapshot {
+                snapshot.end();
+            }
+            if let Some(loan) = loan {
+                loan.give_back()?;
+            }
+            if (kind, bytes) == (Lock::Exclusive, READER_BYTES) {
+                let loan = Loan::take(&handle)?;
+                return Ok((loan.is_some(), loan));
+            }
+            Ok((lock::try_set(file, kind, bytes)?, None))
+        };
+        let (is_granted, loan) = self.descriptor.file()?.run_briefly(change).await?;
+        self.loan = loan;
+        Ok(is_granted)
+    }
 }
 
 /// The numbers of the kinds are those of Linux. Only SQLite's few bytes can be locked, because no account has the kernel's

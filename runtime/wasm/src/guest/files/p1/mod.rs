@@ -22,8 +22,10 @@ use wiggle::{GuestMemory, GuestPtr, GuestType};
 
 use self::listing::Dirents;
 use super::{Descriptor, p2, relative};
+use crate::account::InstanceAccount;
 use crate::container::Launch;
 use crate::fs::lock::DotLocks;
+use crate::fs::snapshot::{Loan, Snapshot};
 use crate::fs::{Device, Handle, Metadata, NewTime, Times, Timestamp};
 use crate::guest::CoreGuest;
 use crate::stdio::Stdio;
@@ -48,11 +50,15 @@ struct Slot {
     preopen: Option<String>,
     /// A directory's entries, as they were when the guest last began to list it.
     dirents: Option<Arc<Dirents>>,
+    /// What SQLite reads instead of the file.
+    snapshot: Option<Arc<Snapshot>>,
+    /// The snapshots that must hear of SQLite's writes.
+    loan: Option<Loan>,
 }
 
 impl Slot {
     fn new(descriptor: Descriptor, modes: Fdflags) -> Self {
-        Self { descriptor, offset: 0, modes, preopen: None, dirents: None }
+        Self { descriptor, offset: 0, modes, preopen: None, dirents: None, snapshot: None, loan: None }
     }
 }
 
@@ -134,6 +140,7 @@ fn lower(result: Result<(), Failure>) -> wasmtime::Result<i32> {
 struct Call<'a> {
     wasi: &'a mut WasiP1Ctx,
     files: &'a mut CoreFiles,
+    account: &'a InstanceAccount,
     memory: GuestMemory<'a>,
     /// The most bytes that the host may copy for it.
     fuel: usize,
@@ -149,6 +156,7 @@ impl<'a> Call<'a> {
         Ok(Self {
             wasi: &mut guest.wasi,
             files: &mut guest.files,
+            account: &guest.account,
             memory: GuestMemory::Unshared(memory),
             fuel,
         })
