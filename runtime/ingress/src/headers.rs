@@ -24,26 +24,27 @@ static X_FORWARDED: [HeaderName; 7] = [
     HeaderName::from_static("x-scheme"),
 ];
 
+static HTTP: HeaderValue = HeaderValue::from_static("http");
+static HTTPS: HeaderValue = HeaderValue::from_static("https");
+static PROXY: HeaderName = HeaderName::from_static("proxy");
+
 /// The client of a request.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) address: IpAddr,
-    address_text: String,
-    /// The port of the proxy that it connected to.
-    port: String,
+    /// Its address and the port of the proxy that it connected to, for all its requests to share.
+    address_header: HeaderValue,
+    port_header: HeaderValue,
     pub(super) tls: bool,
     pub(super) connection: Arc<Admitted>,
 }
 
 impl Client {
     pub(super) fn new(address: IpAddr, port: u16, tls: bool, connection: Arc<Admitted>) -> Self {
-        Self {
-            address,
-            address_text: address.to_canonical().to_string(),
-            port: port.to_string(),
-            tls,
-            connection,
-        }
+        // An address has no character that a header refuses.
+        let address_header = HeaderValue::try_from(address.to_canonical().to_string());
+        let address_header = address_header.unwrap_or(HeaderValue::from_static("unknown"));
+        Self { address, address_header, port_header: port.into(), tls, connection }
     }
 
     /// A client at 192.0.2.7 that has connected with TLS.
@@ -61,13 +62,11 @@ impl Client {
     }
 
     /// The headers that tell a backend about this client, and about the host that it has asked for.
-    pub(super) fn forwarded<'a>(
-        &'a self,
-        host: &'a [u8],
-    ) -> impl Iterator<Item = (&'static HeaderName, &'a [u8])> {
-        let scheme: &[u8] = if self.tls { b"https" } else { b"http" };
-        let address = self.address_text.as_bytes();
-        X_FORWARDED.iter().zip([address, address, host, self.port.as_bytes(), scheme, scheme, scheme])
+    fn forwarded(&self, host: HeaderValue) -> impl Iterator<Item = (&'static HeaderName, HeaderValue)> {
+        let scheme = || if self.tls { HTTPS.clone() } else { HTTP.clone() };
+        let address = || self.address_header.clone();
+        let port = self.port_header.clone();
+        X_FORWARDED.iter().zip([address(), address(), host, port, scheme(), scheme(), scheme()])
     }
 }
 
@@ -133,17 +132,17 @@ pub(super) fn forward(
 ) -> Option<()> {
     let upgrade = wants_upgrade(parts).then(|| parts.headers.get(UPGRADE).cloned()).flatten();
     let trailers = parts.headers.get(TE).is_some_and(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
-    let asked = self::host(parts).unwrap_or_default().to_owned();
+    let asked = HeaderValue::from_str(self::host(parts).unwrap_or_default()).ok()?;
     let headers = &mut parts.headers;
     clean(headers);
     // Forwarding headers that the client sent are replaced.
     headers.reserve(X_FORWARDED.len());
-    for (name, value) in client.forwarded(asked.as_bytes()) {
-        headers.insert(name, HeaderValue::from_bytes(value).ok()?);
+    for (name, value) in client.forwarded(asked) {
+        headers.insert(name, value);
     }
     headers.remove(FORWARDED);
     // CGI turns this header into the variable HTTP_PROXY.
-    headers.remove("proxy");
+    headers.remove(&PROXY);
     remove_lookalikes(headers, |name| X_FORWARDED.iter().any(|own| own == name));
     let target: PathAndQuery = match (path, parts.uri.query()) {
         (Some(path), Some(query)) => format!("{path}?{query}").parse().ok()?,
