@@ -26,7 +26,7 @@ pub(crate) fn directory(tree: &Arc<Tree>, path: &Path) -> io::Result<Option<Hand
     if !path.is_absolute() {
         return Err(not_absolute(path));
     }
-    entry(&tree.open_root()?, &path.join("."))
+    existing(tree.open_root()?.open(path, OpenFlags { directory: true, ..FOR_READING }))
 }
 
 fn not_absolute(path: &Path) -> io::Error {
@@ -39,6 +39,11 @@ pub(crate) fn writable_directory(tree: &Arc<Tree>, path: &Path) -> io::Result<Ha
         Some(existing) => existing,
         None => create_directories(&tree.open_root()?, path)?,
     };
+    writable(directory)
+}
+
+/// Returns a directory if its volume can be written.
+pub(crate) fn writable(directory: Handle) -> io::Result<Handle> {
     if directory.volume.read_only { Err(ErrorKind::ReadOnlyFilesystem.into()) } else { Ok(directory) }
 }
 

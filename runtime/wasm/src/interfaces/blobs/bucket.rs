@@ -31,7 +31,7 @@ pub(super) type Names = Peekable<Box<dyn Iterator<Item = io::Result<String>> + S
 #[derive(Clone)]
 #[allow(unreachable_pub, reason = "the generated bindings export it")]
 pub struct Bucket {
-    launch: Arc<Launch>,
+    pub(super) launch: Arc<Launch>,
     pub(super) name: String,
     /// Its directory in the container.
     path: PathBuf,
@@ -95,8 +95,7 @@ impl Bucket {
 
     /// The directory of a bucket that exists, if its volume can be written.
     fn writable(&self) -> io::Result<Handle> {
-        self.directory()?;
-        self.launch.writable_directory(&self.path)
+        inside::writable(self.directory()?)
     }
 
     pub(super) fn create(&self) -> io::Result<()> {

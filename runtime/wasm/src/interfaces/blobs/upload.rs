@@ -77,7 +77,7 @@ impl Upload {
             .destination
             .ok_or_else(|| io::Error::other("the value has no name: call write-data before finish"))?;
         let object = progress.await.map_err(io::Error::other)?;
-        self.body.1.run(move || object.0.finish(&bucket, &name)).await
+        bucket.launch.clone().blocking(move |_| object.0.finish(&bucket, &name)).await
     }
 }
 
