@@ -29,6 +29,7 @@ pub async fn extract(process: &mut Process, given: &Given, input: Stream, lists:
     let excluded = excluded(given);
     let strip: usize = given.number('S')?.unwrap_or(0);
     let mut times = Vec::new();
+    let mut checked = None;
     while let Some(mut header) = next(&input).await? {
         let name = header.name.trim_end_matches('/').to_owned();
         let matches = |pattern: &Pattern| {
@@ -63,7 +64,7 @@ pub async fn extract(process: &mut Process, given: &Given, input: Stream, lists:
         }
         header.name = rest.to_owned();
         let size = header.size;
-        match place(&directory, &header, given.has('k')) {
+        match place(&directory, &header, given.has('k'), &mut checked) {
             Ok(Some(file)) => {
                 content(&input, size, &Stream::file(file)).await.map_err(|error| match error {
                     Failure::Message(code, why) => Failure::Message(code, format!("{}: {why}", header.name)),
@@ -158,13 +159,25 @@ async fn content(input: &Stream, size: u64, output: &Stream) -> Result<(), Failu
 
 /// A path within a directory; an error if it leads out of it.
 fn inside(directory: &str, name: &str) -> Result<String, String> {
-    let outside = || "it would be written outside the target: refused".to_owned();
+    let full = joined(directory, name)?;
+    check_parents(directory, &full)?;
+    Ok(full)
+}
+
+fn outside() -> String {
+    "it would be written outside the target: refused".to_owned()
+}
+
+fn joined(directory: &str, name: &str) -> Result<String, String> {
     if name.split('/').any(|part| part == "..") {
         return Err(outside());
     }
-    let full = path::join(directory, name.trim_start_matches('/'));
-    // A parent directory may be a link that leads out.
-    let mut above = path::parent(&full);
+    Ok(path::join(directory, name.trim_start_matches('/')))
+}
+
+/// Fails if a parent directory is a link that leads out.
+fn check_parents(directory: &str, full: &str) -> Result<(), String> {
+    let mut above = path::parent(full);
     while above.len() > directory.trim_end_matches('/').len() && above != "/" {
         if sys::stat(above, false).is_ok_and(|found| found.kind == Kind::Link) {
             let target = crate::tools::names::resolve(above)?;
@@ -178,12 +191,22 @@ fn inside(directory: &str, name: &str) -> Result<String, String> {
         }
         above = path::parent(above);
     }
-    Ok(full)
+    Ok(())
 }
 
-/// Creates the file of a header; returns it if its content follows.
-fn place(directory: &str, header: &Header, keeps: bool) -> Result<Option<File>, String> {
-    let full = inside(directory, &header.name)?;
+/// Creates the file of a header; returns it if its content follows. `checked` is the parent of the previous entry if that was a
+/// new regular file, which cannot have changed the way there.
+fn place(
+    directory: &str,
+    header: &Header,
+    keeps: bool,
+    checked: &mut Option<String>,
+) -> Result<Option<File>, String> {
+    let full = joined(directory, &header.name)?;
+    let is_checked = checked.take().is_some_and(|parent| parent == path::parent(&full));
+    if !is_checked {
+        check_parents(directory, &full)?;
+    }
     let text = |error: io::Error| describe(&error);
     let there = sys::stat(&full, false);
     if header.kind == b'5' {
@@ -201,8 +224,11 @@ fn place(directory: &str, header: &Header, keeps: bool) -> Result<Option<File>, 
             _ => Ok(()),
         };
         removed.map_err(text)?;
-    } else {
+    } else if !is_checked {
         make_all(path::parent(&full)).map_err(text)?;
+    }
+    if there.is_err() && header.kind == b'0' {
+        *checked = Some(path::parent(&full).to_owned());
     }
     match header.kind {
         b'0' => File::open(&full, How::Write).map(Some).map_err(text),
