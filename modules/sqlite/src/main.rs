@@ -151,10 +151,6 @@ fn open(database: &str, script: &str) -> Result<Connection, Failure> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(connection),
         read => read.map_err(|error| failed(&error))?,
     };
-    // Another connection may be running the script.
-    if turn::is_absent() {
-        return Err(Failure::NeedsTurn);
-    }
     // A script that stops halfway leaves the database empty, unless it has transactions of its own, as dumps do.
     let text = text.trim_start_matches('\u{feff}');
     let has_transactions = text.lines().any(|line| line.trim().to_ascii_uppercase().starts_with("COMMIT"));
@@ -214,6 +210,11 @@ fn execute(
         }
     }
     drop(rows);
+    // Nothing may keep a transaction from ending, so it begins only in the connection's turn.
+    if turn::is_absent() && !connection.is_autocommit() {
+        connection.execute_batch("ROLLBACK")?;
+        return Err(Failure::NeedsTurn);
+    }
     // A statement from the cache learns of a changed table only when it runs.
     Ok(statement.column_names().map(str::to_owned).collect())
 }

@@ -29,7 +29,8 @@ pub(crate) struct Snapshot {
     length: u64,
     /// The reader, whose memory the blocks are.
     owner: Owner,
-    max_blocks: u64,
+    /// Whether the reader has room for more than so many bytes now.
+    has_room: Box<dyn Fn(u64) -> bool + Send + Sync>,
     /// The old content of the blocks that have changed, by their numbers. `None` once the snapshot is lost.
     blocks: Mutex<Option<BTreeMap<u64, Vec<u8>>>>,
     /// Whether the reader still wants its lock. It is held during each change of that lock.
@@ -37,13 +38,16 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Begins a snapshot that keeps up to `max_bytes`. The file must have a reader's lock.
-    pub(crate) async fn begin(file: &Arc<Handle>, max_bytes: u64) -> io::Result<Arc<Self>> {
+    /// The file must have a reader's lock.
+    pub(crate) async fn begin(
+        file: &Arc<Handle>,
+        has_room: impl Fn(u64) -> bool + Send + Sync + 'static,
+    ) -> io::Result<Arc<Self>> {
         let snapshot = Arc::new(Self {
             file: file.clone(),
             length: file.run_briefly(|file| file.metadata()).await?.len(),
             owner: Owner::current(),
-            max_blocks: max_bytes / BLOCK,
+            has_room: Box::new(has_room),
             blocks: Mutex::new(Some(BTreeMap::new())),
             is_wanted: Mutex::new(true),
         });
@@ -87,7 +91,9 @@ impl Snapshot {
             match &*self.blocks.lock() {
                 None => return Ok(()),
                 Some(blocks) if blocks.contains_key(&number) => continue,
-                Some(blocks) if blocks.len() as u64 >= self.max_blocks => return Err(Errno::NOMEM.into()),
+                Some(blocks) if !(self.has_room)(blocks.len() as u64 * BLOCK) => {
+                    return Err(Errno::NOMEM.into());
+                }
                 Some(_) => {}
             }
             let length = BLOCK.min(self.length - number * BLOCK) as usize;
@@ -198,7 +204,7 @@ mod tests {
             assert!(try_set(&file, Lock::Shared, READER_BYTES).unwrap());
             file
         });
-        (Snapshot::begin(&reader, max_bytes).await.unwrap(), writer, directory)
+        (Snapshot::begin(&reader, move |kept| kept < max_bytes).await.unwrap(), writer, directory)
     }
 
     async fn write(loan: &Loan, range: Range<u64>) {

@@ -100,12 +100,7 @@ async fn a_query_that_never_ends_stops_no_writer_and_no_other_reader() {
     let endless = format!("sql default {FOR_EVER} SELECT max(i + t.n) FROM n CROSS JOIN t");
     let id = guest.start(&[&endless]).await;
     let database = fs::File::open(guest.node.path("volume/default.db")).unwrap();
-    // Opening the database locks it too, but only for a moment.
-    let mut locked = 0;
-    while locked < 20 {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        locked = if has_reader(&database) { locked + 1 } else { 0 };
-    }
+    await_lasting(|| has_reader(&database)).await;
     let table = [
         ("sql default INSERT INTO t VALUES (2)", "[]"),
         ("sql default SELECT sum(n) FROM t", "[[Value::Integer(3)]]"),
@@ -118,7 +113,7 @@ async fn a_query_that_never_ends_stops_no_writer_and_no_other_reader() {
 #[tokio::test]
 async fn a_long_read_sees_one_moment_while_a_writer_changes_every_row() {
     // With the smaller limit, the old rows do not fit into the reader's memory.
-    for limit in [64 << 20, 6 << 20] {
+    for limit in [64 << 20, 4 << 20] {
         let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
         let fill =
             format!("sql default CREATE TABLE t AS {FOR_EVER} SELECT 0 v, zeroblob(3000) FROM n LIMIT 500");
@@ -131,6 +126,20 @@ async fn a_long_read_sees_one_moment_while_a_writer_changes_every_row() {
         guest.check(&[(read.as_str(), "[[Value::Integer(1), Value::Integer(500)]]"); 3]).await;
         assert_eq!(guest.output(&writer).await, ["[]"; 10]);
     }
+}
+
+#[tokio::test]
+async fn a_transaction_has_its_turn_from_its_beginning() {
+    let mut guest = Guest::new().mount("volume", "/var/lib/sqlite");
+    guest
+        .check(&[("sql default CREATE TABLE t (n)|SAVEPOINT a|INSERT INTO t VALUES (1)|RELEASE a", "[]")])
+        .await;
+    let id = guest.start(&[&format!("sql default BEGIN|{FOR_EVER} SELECT max(i) FROM n")]).await;
+    let database = fs::File::open(guest.node.path("volume/default.db")).unwrap();
+    let turn = libc::flock { l_start: 0x4000_0200, l_len: 1, ..READERS };
+    await_lasting(|| call_on(&database, libc::F_OFD_GETLK, turn) == libc::F_WRLCK).await;
+    guest.node.runtime.stop_container(&id, Duration::ZERO).await.unwrap();
+    guest.check(&[("sql default SELECT n FROM t", "[[Value::Integer(1)]]")]).await;
 }
 
 #[tokio::test]
@@ -177,18 +186,32 @@ async fn a_slow_statement_is_logged_with_its_plan_and_counted() {
 /// Locks the database as SQLite's readers do. A lock of the process would end when the node closes the file.
 fn lock_as_reader(guest: &Guest) -> fs::File {
     let reader = fs::File::open(guest.node.path("volume/default.db")).unwrap();
-    call_on_readers_bytes(&reader, libc::F_OFD_SETLK, libc::F_RDLCK);
+    call_on(&reader, libc::F_OFD_SETLK, READERS);
     reader
 }
 
+/// The lock of SQLite's readers.
+const READERS: libc::flock =
+    libc::flock { l_type: libc::F_RDLCK as _, l_whence: 0, l_start: 0x4000_0002, l_len: 510, l_pid: 0 };
+
 fn has_reader(database: &fs::File) -> bool {
-    call_on_readers_bytes(database, libc::F_OFD_GETLK, libc::F_WRLCK) == libc::F_RDLCK
+    call_on(database, libc::F_OFD_GETLK, libc::flock { l_type: libc::F_WRLCK as _, ..READERS })
+        == libc::F_RDLCK
+}
+
+/// Waits for a lock that stays. Opening a database takes locks too, but only for a moment.
+async fn await_lasting(is_locked: impl Fn() -> bool) {
+    let begun = Instant::now();
+    let mut count = 0;
+    while count < 20 {
+        assert!(begun.elapsed() < super::node::TEST_TIMEOUT, "the database is not locked");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        count = if is_locked() { count + 1 } else { 0 };
+    }
 }
 
 /// Returns the kind of lock that the call leaves in its argument.
-fn call_on_readers_bytes(file: &fs::File, command: i32, kind: i32) -> i32 {
-    let mut range =
-        libc::flock { l_type: kind as _, l_whence: 0, l_start: 0x4000_0002, l_len: 510, l_pid: 0 };
+fn call_on(file: &fs::File, command: i32, mut range: libc::flock) -> i32 {
     #[allow(unsafe_code, reason = "rustix locks only whole files")]
     // SAFETY: the descriptor is open, and the command takes this structure.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut range) };

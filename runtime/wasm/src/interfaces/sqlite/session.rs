@@ -119,7 +119,8 @@ impl Session {
         request: &Request,
         memory_bytes: u64,
     ) -> io::Result<Result<Rows, Failure>> {
-        if !self.state.is_in_transaction {
+        // Opening takes a turn, because another connection may be filling the database from its script.
+        if self.turn == Turn::Absent && matches!(request, Request::Execute { .. }) {
             match self.attempt(request, memory_bytes).await? {
                 Err(Failure::NeedsTurn) => {}
                 result => return Ok(result),
@@ -151,6 +152,7 @@ impl Session {
         let took = began.elapsed().saturating_sub(time_waited().saturating_sub(waited));
         if let Request::Execute { statement, .. } = request
             && took >= SLOW_STATEMENT
+            && !matches!(end.columns, Err(Failure::NeedsTurn))
         {
             self.report_slow(statement, took).await;
         }

@@ -21,10 +21,12 @@ pub(super) fn add_to_linker(linker: &mut Linker<CoreGuest>) -> wasmtime::Result<
         granted(call.slot(fd)?.set_lock(kind, bytes).await?)
     });
     define!(linker, in MODULE, begin_snapshot(fd: u32), |call| {
-        let max_bytes = (call.account.container().free() / 4).min(MAX_SNAPSHOT_BYTES);
+        let account = call.account.container().clone();
+        // A container may have many snapshots, and no writer's work must end it for lack of memory.
+        let has_room = move |kept| kept < MAX_SNAPSHOT_BYTES && account.free() > account.limit() / 4;
         let slot = call.slot(fd)?;
         if slot.snapshot.is_none() {
-            slot.snapshot = Some(Snapshot::begin(slot.descriptor.file()?, max_bytes).await?);
+            slot.snapshot = Some(Snapshot::begin(slot.descriptor.file()?, has_room).await?);
         }
         Ok(())
     });
