@@ -252,6 +252,11 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         Box::new(())
     }
 
+    /// Frees the memory that containers hold only to respond sooner. Returns whether there was any.
+    async fn free_spare_memory(&self) -> bool {
+        false
+    }
+
     /// The directories with stored messages whose workloads have no pod here. Deleting one discards them. Blocks.
     fn left_messages(&self) -> Vec<std::path::PathBuf> {
         Vec::new()

@@ -434,6 +434,10 @@ impl ContainerRuntime for CompositeRuntime {
         Box::new(Freezer::of_machine().freeze(pods))
     }
 
+    async fn free_spare_memory(&self) -> bool {
+        self.wasm.free_spare_memory().await
+    }
+
     fn left_messages(&self) -> Vec<std::path::PathBuf> {
         self.wasm.left_messages()
     }

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use sampan_engine::artifact::{Artifact, ArtifactKind};
 use sampan_engine::engine::{EngineClass, Engines};
 use sampan_images::Flavor;
+use tokio_util::sync::CancellationToken;
 use wasmtime::component;
 use wasmtime_wasi::{I32Exit, p1};
 use wasmtime_wasi_http::handler::ProxyPre;
@@ -70,8 +71,10 @@ impl Programs {
         let linked = Arc::new(link_artifact(optimised, Some(self), &self.custom)?);
         for (other, successor) in baseline.others.iter().zip(&linked.others) {
             other.optimised.get_or_init(|| successor.clone());
+            other.superseded.cancel();
         }
         baseline.optimised.get_or_init(|| linked);
+        baseline.superseded.cancel();
         Ok(())
     }
 }
@@ -119,7 +122,8 @@ fn link_artifact(
             (entry_point(artifact.flavor, pre.clone())?, imports, Some(pre), mismatch)
         }
     };
-    Ok(Program { run, config, imports, pre, mismatch, others, optimised: OnceLock::new() })
+    let superseded = CancellationToken::new();
+    Ok(Program { run, config, imports, pre, mismatch, others, optimised: OnceLock::new(), superseded })
 }
 
 fn entry_point(flavor: Flavor, pre: component::InstancePre<Guest>) -> wasmtime::Result<RunMode> {

@@ -104,10 +104,13 @@ impl EvictionManager {
     }
 }
 
-/// Frees disk space by removing unused images; if there are none, evicts the first pod in rank and waits for its
-/// end. Returns whether there was something to do. `claim_excess` is as for [`rank::min_reclaim`].
+/// Frees the runtime's spare memory, or the disk space of unused images; if there is none, evicts the first pod in rank and
+/// waits for its end. Returns whether there was something to do. `claim_excess` is as for [`rank::min_reclaim`].
 async fn reclaim(manager: &Arc<Manager>, shortage: &Shortage, claim_excess: u64) -> bool {
     let lacks_memory = shortage.signal == Signal::MemoryAvailable;
+    if lacks_memory && manager.context().config.runtime.free_spare_memory().await {
+        return true;
+    }
     if !lacks_memory
         && knows_used_images(manager)
         && image_collection::remove_unused(manager.context()).await > 0

@@ -24,6 +24,7 @@ mod instance;
 mod metered;
 mod node;
 mod pod;
+mod standby;
 mod visit;
 mod wait_queue;
 
@@ -55,6 +56,7 @@ pub use self::node::Budget;
 pub(crate) use self::node::NodeAccount;
 use self::node::ReclaimOutcome;
 pub(crate) use self::pod::PodAccount;
+pub(crate) use self::standby::Standby;
 pub(crate) use self::visit::{is_visiting, visiting};
 pub(crate) use self::wait_queue::WaitQueue;
 
@@ -271,13 +273,14 @@ impl Account {
         self.commands.take(1).ok_or(Shortage::Instances)
     }
 
-    /// Records an event for a refusal, at most once a minute for each reason. Returns its argument.
+    /// Records an event for a refusal, at most once a minute for each reason, and makes room for the next attempt. Returns
+    /// its argument.
     pub(crate) fn report(&self, shortage: Shortage) -> Shortage {
         match shortage {
             Shortage::Descriptors => self.warn(&self.descriptors, "TooManyOpenFiles", &shortage),
             _ => self.warn(&self.handlers, "TooManyRequests", &shortage),
         }
-        shortage
+        self.end_standbys(shortage)
     }
 
     /// Records an event about the container's sockets, at most once a minute.
@@ -306,9 +309,9 @@ impl Account {
         let each = usage.expected.bytes();
         let total = count * each + self.heap.bytes();
         if each == 0 || total > self.admission_limit(&usage, Priority::Normal) {
-            Err(Shortage::MemoryLimit)
+            Err(self.end_standbys(Shortage::MemoryLimit))
         } else if total.saturating_sub(usage.request) > self.node.free() {
-            Err(Shortage::NodeMemory)
+            Err(self.end_standbys(Shortage::NodeMemory))
         } else {
             Ok(())
         }

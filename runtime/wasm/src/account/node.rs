@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use sampan_cri::eviction_rank;
 use sampan_engine::layout::Layout;
 use sampan_resources::{Memory, Pool, Share};
+use tokio::sync::Notify;
 
 use super::Account;
 use super::cpu::Scheduler;
@@ -87,6 +88,10 @@ pub(crate) struct NodeAccount {
     /// The CPU time of guests after which the machine is measured again, in nanoseconds.
     until_check: AtomicI64,
     accounts: Mutex<Vec<Weak<Account>>>,
+    /// The number of instances on standby.
+    pub(super) standbys: AtomicU64,
+    /// Notified when they must end.
+    pub(super) standby_ended: Notify,
     pub(super) scheduler: Arc<Scheduler>,
     pub(super) layout: Layout,
     pub(super) descriptors: Pool,
@@ -109,6 +114,8 @@ impl NodeAccount {
             machine_ceiling: Mutex::new(None),
             until_check: AtomicI64::new(0),
             accounts: Mutex::default(),
+            standbys: AtomicU64::new(0),
+            standby_ended: Notify::new(),
         }
     }
 
@@ -143,6 +150,9 @@ impl NodeAccount {
             // A decrease wraps around, which makes the addition a subtraction.
             self.used.fetch_add(after.wrapping_sub(before), Relaxed);
         }
+        if after > before {
+            self.check_reserve();
+        }
     }
 
     /// Records that the part of a container's usage which its connections hold has changed.
@@ -157,7 +167,9 @@ impl NodeAccount {
         let ceiling = self.ceiling();
         let fits =
             |used: u64| used.checked_add(bytes).filter(|wanted| wanted.saturating_add(transient) <= ceiling);
-        self.used.try_update(Relaxed, Relaxed, fits).is_ok()
+        let is_reserved = self.used.try_update(Relaxed, Relaxed, fits).is_ok();
+        self.check_reserve();
+        is_reserved
     }
 
     /// The bytes that further connections and instances of handlers can still get.

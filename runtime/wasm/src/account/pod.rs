@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use sampan_cri::ContainerResources;
+use tokio::sync::Notify;
 
 use super::cpu::CpuAccount;
 use super::node::ReclaimOutcome;
@@ -16,13 +17,21 @@ pub(crate) struct PodAccount {
     limit: AtomicU64,
     /// The bytes of the containers that have instances.
     used: AtomicU64,
+    /// Notified when its instances on standby must end.
+    pub(super) standby_ended: Notify,
 }
 
 impl PodAccount {
     /// An account without limits.
     pub(crate) fn new(node: &Arc<NodeAccount>) -> Arc<Self> {
         let cpu = CpuAccount::new(&node.scheduler, None);
-        Arc::new(Self { node: node.clone(), cpu, limit: AtomicU64::new(u64::MAX), used: AtomicU64::new(0) })
+        Arc::new(Self {
+            node: node.clone(),
+            cpu,
+            limit: AtomicU64::new(u64::MAX),
+            used: AtomicU64::new(0),
+            standby_ended: Notify::new(),
+        })
     }
 
     /// Changes limits and requests.
@@ -33,6 +42,7 @@ impl PodAccount {
         self.cpu.set(resources);
         let limit = resources.memory_limit_bytes.unwrap_or(u64::MAX);
         if self.used.load(Relaxed) > limit {
+            self.standby_ended.notify_waiters();
             return Err(OutOfMemory(format!("the pod uses more memory than its new limit of {limit} bytes")));
         }
         self.limit.store(limit, Relaxed);

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use sampan_engine::ArtifactSourceError;
 use sampan_images::{ImageConfig, SPIN_V1_HANDLER, SPIN_V1_INTERFACE};
 use tokio::task::JoinError;
+use tokio_util::sync::CancellationToken;
 use wasmtime::component::{ComponentExportIndex, InstancePre};
 use wasmtime_wasi_http::handler::ProxyPre;
 
@@ -80,6 +81,8 @@ pub(crate) struct Program {
     pub others: Vec<Arc<Program>>,
     /// What replaces it, if it has baseline code.
     pub optimised: OnceLock<Arc<Program>>,
+    /// Cancelled when `optimised` is set.
+    pub superseded: CancellationToken,
 }
 
 /// Why a module did not become a linked program.

@@ -1,5 +1,5 @@
 //! HTTP handlers: containers without a process. The node has the listening sockets and assigns
-//! an instance to each request; an idle container has no instance.
+//! an instance to each request; an idle container has none, or one on standby.
 //!
 //! - [`serve`] accepts connections and speaks HTTP, [`admit`] limits their number, [`socket`] closes them;
 //! - [`addresses`] finds the handler of an address, for connections that the service proxy has accepted;

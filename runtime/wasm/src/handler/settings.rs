@@ -14,6 +14,9 @@ pub struct HandlerSettings {
     pub request_timeout: Duration,
     /// How long an idle instance is kept warm.
     pub idle_timeout: Duration,
+    /// If the start of an instance and its first request take this much CPU time, one such instance stays beyond
+    /// `idle_timeout`, until its memory is needed.
+    pub costly_start: Duration,
     /// How many instances a component may have at the same time.
     pub max_instances: usize,
     /// After how many requests an instance that may be reused is replaced by a new one.
@@ -29,6 +32,7 @@ impl Default for HandlerSettings {
         Self {
             request_timeout: Duration::from_secs(60),
             idle_timeout: Duration::from_secs(10),
+            costly_start: Duration::from_millis(5),
             max_instances: 128,
             max_reuse: 1_000,
             max_concurrent: 16,

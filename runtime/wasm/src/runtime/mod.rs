@@ -618,6 +618,10 @@ impl ContainerRuntime for WasmRuntime {
         self.inner.volumes.limit(directory, limit);
     }
 
+    async fn free_spare_memory(&self) -> bool {
+        self.inner.account.free_standbys().await
+    }
+
     fn left_messages(&self) -> Vec<std::path::PathBuf> {
         self.inner.sessions.left_directories()
     }

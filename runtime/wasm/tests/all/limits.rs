@@ -19,7 +19,7 @@ use super::http::{INSTANCE, REUSE, serving, status};
 use super::node::{Node, TEST_TIMEOUT, container};
 use super::text::{self, mistakes};
 
-const MIB: u64 = 1 << 20;
+pub(crate) const MIB: u64 = 1 << 20;
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: pod\r\n\r\n";
 
 fn named(name: &str, config: ContainerConfig) -> ContainerConfig {
@@ -32,16 +32,16 @@ fn limited(mebibytes: u64, mut config: ContainerConfig) -> ContainerConfig {
 }
 
 /// A command that takes some memory, and keeps it.
-fn holding(image: &str, name: &str, mebibytes: u64) -> ContainerConfig {
+pub(crate) fn holding(image: &str, name: &str, mebibytes: u64) -> ContainerConfig {
     let args = format!("alloc {mebibytes} then print holds then sleep");
     named(name, ContainerConfig { args: args.split(' ').map(str::to_owned).collect(), ..container(image) })
 }
 
-async fn runs(node: &Node, id: &ContainerId) -> bool {
+pub(crate) async fn runs(node: &Node, id: &ContainerId) -> bool {
     matches!(node.runtime.container_status(id).await.unwrap().state, ContainerState::Running { .. })
 }
 
-async fn until_memory(node: &Node, id: &ContainerId, such: impl Fn(u64) -> bool) {
+pub(crate) async fn until_memory(node: &Node, id: &ContainerId, such: impl Fn(u64) -> bool) {
     let wait = async {
         while !such(node.runtime.container_stats(id).await.unwrap().memory_bytes) {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -38,6 +38,7 @@ mod services;
 mod sockets;
 mod spin;
 mod spin_adapters;
+mod standby;
 mod stop;
 mod storage;
 mod text;

@@ -95,6 +95,8 @@ impl Node {
     fn at(directory: Arc<tempfile::TempDir>, change: impl FnOnce(&mut RuntimeConfig)) -> Self {
         let mut config = RuntimeConfig::new(directory.path().join("runtime"));
         config.tune_host = false;
+        // Otherwise the speed of the machine would decide which instances stay.
+        config.handlers.costly_start = Duration::MAX;
         change(&mut config);
         let images = Arc::new(Images::default());
         let engines = images.1.get_or_init(|| Engines::new().unwrap()).clone();

@@ -104,12 +104,12 @@ impl InstanceAccount {
             let each = usage.expected.bytes();
             let total = (usage.handlers * each).max(usage.instance_bytes) + account.heap.bytes() + each;
             if each == 0 || usage.stalled > 0 || total > account.admission_limit(&usage, priority) {
-                return Err(Shortage::MemoryLimit);
+                return Err(account.end_standbys(Shortage::MemoryLimit));
             }
             let left_to_others =
                 if priority == Priority::Urgent { 0 } else { total.saturating_sub(usage.request) };
             if left_to_others.max(each) > account.node.free() {
-                return Err(Shortage::NodeMemory);
+                return Err(account.end_standbys(Shortage::NodeMemory));
             }
         }
         let leases = match priority {
@@ -128,7 +128,8 @@ impl InstanceAccount {
                 if is_first {
                     account.node.reclaim_idle();
                 }
-                return Err(if slot.is_none() { Shortage::Instances } else { Shortage::Descriptors });
+                let shortage = if slot.is_none() { Shortage::Instances } else { Shortage::Descriptors };
+                return Err(account.end_standbys(shortage));
             }
         };
         usage.instances += 1;

@@ -1,8 +1,10 @@
 //! The instances of one component that exports an HTTP handler, and the requests that wait for them.
 //!
-//! [`serial`] runs guests without asynchronous functions. For the others, each instance is a [`worker`].
+//! [`serial`] runs guests without asynchronous functions. For the others, each instance is a [`worker`]. Both may keep an
+//! instance on [`standby`].
 
 mod serial;
+mod standby;
 mod worker;
 
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use futures::future::BoxFuture;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wasmtime::Store;
@@ -40,7 +43,7 @@ pub(super) struct Job {
     pub deadline: Instant,
     pub exchange: Arc<Exchange>,
     /// The probes of the kubelet are urgent. A probe says nothing about future requests, so no instance
-    /// is kept warm after it: otherwise every probed container would always have one.
+    /// is kept warm after it, except on standby: otherwise every probed container would always have one.
     pub priority: Priority,
 }
 
@@ -68,6 +71,8 @@ pub(super) struct Pool {
     pub settings: HandlerSettings,
     pub queue: Mutex<Queue<Job>>,
     serial: serial::Instances,
+    /// The one permit for an instance on standby.
+    standby: Semaphore,
     /// Shared by the container's pools.
     pub bodies: Arc<BodyBudget>,
     next_worker: AtomicU64,
@@ -86,6 +91,7 @@ impl Pool {
         Self {
             container: component.container.clone(),
             serial: serial::Instances::new(settings.max_instances),
+            standby: Semaphore::new(1),
             queue: Mutex::default(),
             next_worker: AtomicU64::new(0),
             component,

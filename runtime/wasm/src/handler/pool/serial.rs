@@ -8,15 +8,17 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures::FutureExt as _;
 use futures::channel::oneshot;
+use futures::future::BoxFuture;
 use http::Request;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 use wasmtime::{Store, format_err};
 use wasmtime_wasi_http::handler::{ExpirationError, Proxy};
 use wasmtime_wasi_http::p2::bindings::http::types::Scheme;
 use wasmtime_wasi_http::{WasiBody, WasiHttpView as _};
 
+use super::standby::Start;
 use super::{Entry, Failure, Job, Outcome, Pool, Reply};
 use crate::account::{self, CpuMetered, InstanceAccount, Priority};
 use crate::container::calls::Depth;
@@ -29,20 +31,33 @@ pub(super) struct Instances {
     running: Semaphore,
     /// The requests that run or wait.
     requests: AtomicUsize,
+    /// Wakes a sweep that has no timer.
+    returned: Notify,
 }
 
 #[derive(Default)]
 struct Idle {
     /// The last one is used next, so that surplus ones expire.
     instances: Vec<(Instance, account::Idle)>,
-    /// Whether a task drops them when they expire.
-    is_swept: bool,
+    sweep: Sweep,
+}
+
+/// The state of the task that drops idle instances.
+#[derive(Default)]
+enum Sweep {
+    #[default]
+    Ended,
+    /// It waits until the next one expires.
+    Timed,
+    /// It has left only an instance on standby, and waits without a timer.
+    Untimed,
 }
 
 struct Instance {
     store: Store<Guest>,
     entry: Entry,
     served: usize,
+    start: Start,
     /// `None` until it has served a request that is no probe, and after it has failed to respond.
     expires: Option<Instant>,
 }
@@ -67,7 +82,12 @@ impl Drop for RequestGuard {
 
 impl Instances {
     pub(super) fn new(most: usize) -> Self {
-        Self { idle: Mutex::default(), running: Semaphore::new(most), requests: AtomicUsize::new(0) }
+        Self {
+            idle: Mutex::default(),
+            running: Semaphore::new(most),
+            requests: AtomicUsize::new(0),
+            returned: Notify::new(),
+        }
     }
 }
 
@@ -98,6 +118,7 @@ impl Instance {
         self.store.data_mut().has_returned = true;
         if let Some(reply) = reply.lock().take() {
             self.expires = None;
+            self.start = Start::Cheap;
             drop(reply.send(Err(format_err!("the handler returned without a response"))));
         }
         Ok(())
@@ -148,7 +169,12 @@ impl Pool {
     }
 
     /// Keeps an instance for further requests, if it is worth its memory.
-    fn return_to_pool(self: &Arc<Self>, instance: Instance) {
+    fn return_to_pool(self: &Arc<Self>, mut instance: Instance) {
+        instance.start.finish(self);
+        // Beside other instances, that of a probe may be beyond the container's share.
+        if instance.start.is_costly() && self.serial.requests.load(Relaxed) == 1 {
+            instance.expires.get_or_insert_with(Instant::now);
+        }
         let is_spent = instance.served >= self.settings.max_reuse || self.container.stop.is_cancelled();
         if instance.expires.is_none() || is_spent {
             return;
@@ -156,9 +182,10 @@ impl Pool {
         let Some(counted) = account::Idle::new(&self.container.account) else { return };
         let mut idle = self.serial.idle.lock();
         idle.instances.push((instance, counted));
-        if !idle.is_swept {
-            idle.is_swept = true;
-            sampan_util::spawn(self.clone().sweep());
+        match std::mem::replace(&mut idle.sweep, Sweep::Timed) {
+            Sweep::Ended => drop(sampan_util::spawn(self.clone().sweep())),
+            Sweep::Timed => {}
+            Sweep::Untimed => self.serial.returned.notify_one(),
         }
         drop(idle);
         if !self.component.wait_queue.is_empty() {
@@ -174,18 +201,39 @@ impl Pool {
             let reclaim = self.container.account.reclaim.notified();
             let next = {
                 let mut idle = self.serial.idle.lock();
-                let now = Instant::now();
-                idle.instances.retain(|(instance, _)| keeps_some && instance.expires > Some(now));
-                idle.is_swept = !idle.instances.is_empty();
-                idle.instances.iter().filter_map(|(instance, _)| instance.expires).min()
+                if !keeps_some {
+                    idle.instances.clear();
+                }
+                self.drop_expired(&mut idle)
             };
             let Some(next) = next else { return };
             keeps_some = tokio::select! {
-                () = sleep_until(next) => true,
+                keeps_some = next => keeps_some,
+                () = self.serial.returned.notified() => true,
                 () = reclaim => false,
                 () = self.gone.cancelled() => false,
             };
         }
+    }
+
+    /// Drops the instances that have expired, except one for standby. If any remain, the future returns when the next sweep
+    /// is due, and whether that may keep some.
+    fn drop_expired(&self, idle: &mut Idle) -> Option<BoxFuture<'_, bool>> {
+        let now = Some(Instant::now());
+        let pending = idle.instances.iter().map(|(instance, _)| instance.expires).filter(|at| *at > now);
+        if let Some(next) = pending.min().flatten() {
+            idle.instances.retain(|(instance, _)| instance.expires > now);
+            idle.sweep = Sweep::Timed;
+            return Some(sleep_until(next).map(|()| true).boxed());
+        }
+        let last = idle.instances.pop();
+        idle.instances.clear();
+        idle.sweep = Sweep::Ended;
+        let (instance, counted) = last?;
+        let standby = self.begin_standby(&instance.start)?;
+        idle.instances.push((instance, counted));
+        idle.sweep = Sweep::Untimed;
+        Some(standby.map(|()| false).boxed())
     }
 
     fn take_idle(&self) -> Option<Instance> {
@@ -203,9 +251,10 @@ impl Pool {
         match self.component.wait_queue.with_priority(&self.container.account, priority, attempt).await? {
             Checkout::Idle(instance) => Ok(instance),
             Checkout::New(account) => {
-                let (store, entry) =
-                    self.instantiate(self.component.program.fastest(), &launch, account).await?;
-                Ok(Instance { store, entry, served: 0, expires: None })
+                let program = self.component.program.fastest();
+                let start = Start::begin(self, program);
+                let (store, entry) = self.instantiate(program, &launch, account).await?;
+                Ok(Instance { store, entry, served: 0, start, expires: None })
             }
         }
     }

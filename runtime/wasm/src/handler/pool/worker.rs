@@ -1,11 +1,12 @@
-//! One instance of a handler: serves requests until it has been idle for a while, has served
-//! its maximum, or failed.
+//! One instance of a handler: serves requests until it has been idle for a while and does not stay on standby,
+//! has served its maximum, or failed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -15,6 +16,7 @@ use wasmtime::{AsContextMut as _, Store};
 use wasmtime_wasi_http::WasiHttpView as _;
 use wasmtime_wasi_http::handler::{ExpirationError, Prepared, Proxy};
 
+use super::standby::Start;
 use super::{Entry, Job, Pool, is_serial};
 use crate::account::{Idle, InstanceAccount, Priority};
 use crate::container::Launch;
@@ -133,6 +135,7 @@ pub(super) async fn work(pool: Arc<Pool>, id: u64, first: Job) {
         Err(error) => return pool.failed(&error.into(), [&first.exchange]),
     };
     let Some((account, first)) = wait_for_room(&pool, &launch, first).await else { return };
+    let start = Start::begin(&pool, program);
     let (mut store, proxy) = match pool.instantiate(program, &launch, account).await {
         Ok((store, Entry::Wasi(proxy))) => (store, proxy),
         Ok(_) => {
@@ -145,7 +148,7 @@ pub(super) async fn work(pool: Arc<Pool>, id: u64, first: Job) {
     let mut alarm = Box::pin(tokio::time::sleep_until(first.deadline + DEADLINE_GRACE));
     let mut is_abandoned = false;
     let has_returned = {
-        let event_loop = EventLoop::new(&pool, id, &proxy, &watch);
+        let event_loop = EventLoop::new(&pool, id, &proxy, &watch, start);
         let mut serving = Box::pin(serve(&mut store, event_loop, first));
         // A guest that computes or blocks in a call keeps its event loop from noticing the
         // deadline: it is enforced here, outside the loop.
@@ -216,6 +219,7 @@ struct EventLoop<'a> {
     entry: Func,
     concurrent: usize,
     served: usize,
+    start: Start,
     /// Whether the instance accepts more requests at all.
     fresh: bool,
     /// Whether the queue has it as idle.
@@ -223,14 +227,14 @@ struct EventLoop<'a> {
 }
 
 impl<'a> EventLoop<'a> {
-    fn new(pool: &'a Arc<Pool>, id: u64, proxy: &'a Proxy, watch: &'a WorkerStatus) -> Self {
+    fn new(pool: &'a Arc<Pool>, id: u64, proxy: &'a Proxy, watch: &'a WorkerStatus, start: Start) -> Self {
         let (entry, concurrent) = match proxy {
             Proxy::P2(proxy) => (*proxy.wasi_http_incoming_handler().func_handle().func(), 1),
             Proxy::P3(proxy) => {
                 (*proxy.wasi_http_handler().func_handle().func(), pool.settings.max_concurrent)
             }
         };
-        Self { pool, id, proxy, watch, entry, concurrent, served: 0, fresh: true, offered: false }
+        Self { pool, id, proxy, watch, entry, concurrent, served: 0, start, fresh: true, offered: false }
     }
 
     async fn run(mut self, accessor: &Accessor<Guest>, first: Job) -> wasmtime::Result<()> {
@@ -244,6 +248,7 @@ impl<'a> EventLoop<'a> {
         let account = &self.pool.container.account;
         let mut reclaim = Box::pin(account.reclaim.notified());
         let mut counted_idle: Option<Idle> = None;
+        let mut standby: Option<BoxFuture<'_, ()>> = None;
         std::future::poll_fn(move |cx| {
             loop {
                 if let Some(job) = next.take().filter(Job::has_client) {
@@ -252,7 +257,10 @@ impl<'a> EventLoop<'a> {
                 }
                 match running.poll_next_unpin(cx) {
                     // A request that has timed out may still be running in the guest.
-                    Poll::Ready(Some(Ok(sent))) => self.fresh &= sent,
+                    Poll::Ready(Some(Ok(sent))) => {
+                        self.fresh &= sent;
+                        self.start.finish(self.pool);
+                    }
                     Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(error)),
                     Poll::Ready(None) | Poll::Pending => {}
                 }
@@ -262,6 +270,7 @@ impl<'a> EventLoop<'a> {
                     if let Some(next) = &next {
                         if next.priority == Priority::Normal {
                             idle_since = Instant::now();
+                            standby = None;
                         }
                         continue;
                     }
@@ -284,10 +293,14 @@ impl<'a> EventLoop<'a> {
                 if idle_alarm.as_mut().poll(cx).is_pending() {
                     return Poll::Pending;
                 }
-                if idle_since.elapsed() >= idle {
-                    return Poll::Ready(Ok(()));
+                if idle_since.elapsed() < idle {
+                    idle_alarm.as_mut().reset(idle_since + idle);
+                    continue;
                 }
-                idle_alarm.as_mut().reset(idle_since + idle);
+                if standby.is_none() {
+                    standby = self.pool.begin_standby(&self.start);
+                }
+                return standby.as_mut().map_or(Poll::Ready(()), |ended| ended.as_mut().poll(cx)).map(Ok);
             }
         })
         .await
