@@ -53,6 +53,7 @@ use sampan_api::gateway::{ENTRY, TABLE, Table};
 use sampan_api::ingress::Class;
 use sampan_client::{Change, Informer, ObjectKey, Reader, SharedInformers};
 use sampan_resources::Connections;
+use sampan_trace::{Tracer, Tracing};
 use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -126,6 +127,8 @@ pub struct IngressConfig {
     pub default_certificate: DefaultCertificate,
     /// The counts of responses.
     pub counts: Counts,
+    /// The settings for the spans of requests, if they are exported.
+    pub tracing: Option<Tracing>,
     /// Receives messages for users.
     pub report: Arc<Report>,
 }
@@ -138,6 +141,7 @@ struct Inner {
     dialer: Dialer,
     names: Arc<Resolver>,
     counts: Counts,
+    tracer: Option<Tracer>,
     limiter: Limiter,
     report: Arc<Report>,
     /// The port for HTTPS, once it is open.
@@ -198,6 +202,7 @@ impl IngressProxy {
             dialer: Dialer::new(config.proxy),
             names: config.names,
             counts: config.counts,
+            tracer: config.tracing.map(|tracing| Tracer::new(tracing, Vec::new())),
             limiter: Limiter::default(),
             report: Arc::clone(&config.report),
             tls_port: AtomicU16::new(0),

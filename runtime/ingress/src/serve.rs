@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select;
+use http::uri::Scheme;
 use http_body_util::BodyExt as _;
 use sampan_http::BoxedStream;
 use sampan_http::buffers::Sizes;
@@ -98,11 +99,15 @@ impl Inner {
     async fn serve_http(self: &Arc<Self>, connection: BoxedStream, client: Client, versions: Versions) {
         let address = client.address;
         let shared = Arc::new((Arc::clone(self), client));
-        let service: Service = Box::new(move |request| {
+        let service: Service = Box::new(move |mut request| {
             let shared = Arc::clone(&shared);
             versions.record(request.version());
             Box::pin(async move {
                 let (by, client) = &*shared;
+                let span = by.tracer.as_ref().map(|tracer| {
+                    let scheme = if client.tls { Scheme::HTTPS } else { Scheme::HTTP };
+                    tracer.server_span(&mut request, &scheme)
+                });
                 let mut response = by.respond(request, client).await;
                 // The request is in flight until its response's body is dropped.
                 let in_flight = response.extensions_mut().remove::<InProgress>();
@@ -110,7 +115,11 @@ impl Inner {
                     let _held = &in_flight;
                     error
                 };
-                response.map(|body| sampan_http::body(body.map_err(holding)))
+                let response = response.map(|body| sampan_http::body(body.map_err(holding)));
+                match span {
+                    Some(span) => span.end_with(response).map(sampan_http::body),
+                    None => response,
+                }
             })
         });
         let mut server = Server::new(Protocol::Either, HEAD_TIMEOUT);

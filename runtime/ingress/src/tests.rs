@@ -140,6 +140,9 @@ async fn say(mut request: Request<Incoming>) -> Response<Text> {
         header("x-forwarded-for"),
         header("x-forwarded-proto"),
     );
+    if request.headers().contains_key("traceparent") {
+        said = format!("{said} traceparent={}", header("traceparent"));
+    }
     if request.headers().contains_key(UPGRADE) {
         let upgraded = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
@@ -168,6 +171,10 @@ pub(super) struct Harness {
 
 /// An ingress that serves these, with a service `web` at these endpoints.
 pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harness {
+    start_with_tracer(ingresses, endpoints, None).await
+}
+
+async fn start_with_tracer(ingresses: &[Value], endpoints: &[SocketAddr], tracer: Option<Tracer>) -> Harness {
     let own = BTreeSet::from(["127.0.0.1".parse::<IpAddr>().unwrap()]);
     let budget = Budget::new(8 << 20, Memory::default);
     let config = ProxyConfig {
@@ -217,6 +224,7 @@ pub(super) async fn start(ingresses: &[Value], endpoints: &[SocketAddr]) -> Harn
         dialer: Dialer::new(proxy.clone()),
         names: resolver("127.43.9.9 outside.example\n 127.0.0.1 near.example"),
         counts: Counts::default(),
+        tracer,
         limiter: Limiter::default(),
         proxy_protocol: Vec::new(),
         report: Arc::new(|_, _, _| {}),
@@ -282,6 +290,25 @@ async fn ask(to: SocketAddr, host: &str, path: &str, body: &'static str) -> (Sta
         .body(Text((!body.is_empty()).then(|| body.into())));
     let response = sender.send_request(request.unwrap()).await.unwrap();
     (response.status(), read(response.into_body()).await)
+}
+
+#[tokio::test]
+async fn a_request_has_a_span_which_its_backend_is_told() {
+    let collector = sampan_trace::testing::Collector::default();
+    let (endpoint, _) = backend().await;
+    let by = start_with_tracer(&[to_web("a.b", &json!({}))], &[endpoint], Some(collector.tracer())).await;
+    let (_, said) = ask(by.http, "a.b", "/cart?key=secret", "").await;
+    ask(by.http, "a.b", "/gone", "").await;
+    let [served, failed] = collector.records().try_into().unwrap();
+    let named =
+        format!(" traceparent=00-{:032x}-{:016x}-01", served.context.trace_id, served.context.span_id);
+    assert!(said.ends_with(&named), "{said}");
+    assert_eq!(
+        sampan_trace::testing::describe(&served),
+        "Server GET http.request.method=GET url.scheme=http url.path=/cart server.address=a.b \
+         http.response.status_code=200"
+    );
+    assert!(failed.has_failed && failed.context.trace_id != served.context.trace_id);
 }
 
 #[tokio::test]
@@ -471,6 +498,7 @@ async fn a_port_in_use_is_reported_and_opened_once_it_is_free() {
         dialer: Dialer::new(by.proxy.clone()),
         names: resolver(""),
         counts: Counts::default(),
+        tracer: None,
         limiter: Limiter::default(),
         proxy_protocol: Vec::new(),
         report: Arc::new(move |_, reason, _| heard.lock().push(reason.to_owned())),

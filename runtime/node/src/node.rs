@@ -483,6 +483,7 @@ fn wasm_runtime(
     config.interfaces = settings.interfaces.clone();
     config.rotation = settings.pods.logs;
     config.log_flush_interval = sampan_process::diagnosis::log_flush_interval(settings);
+    config.tracing = sampan_process::diagnosis::span_export();
     config.host_addresses = pods.host_port_addresses();
     let runtime = WasmRuntime::new(config, engines, images.clone())
         .with_context(|| "the WebAssembly runtime cannot start".to_owned())?;

@@ -428,6 +428,7 @@ pub(crate) fn start(
         proxy,
         names: Arc::clone(&around.network.names),
         counts: around.counts,
+        tracing: sampan_process::diagnosis::span_export(),
         default_certificate: default_certificate(around.settings),
         report: ingress_report(Recorder::new(around.client.clone(), "ingress", around.node), around.node),
         client: around.client,

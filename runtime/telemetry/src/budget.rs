@@ -22,10 +22,12 @@ pub(crate) enum Class {
     Metrics,
     OwnLog,
     PodLogs,
+    Traces,
 }
 
 impl Class {
-    pub(crate) const ALL: [Self; 4] = [Self::Events, Self::Metrics, Self::OwnLog, Self::PodLogs];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Events, Self::Metrics, Self::OwnLog, Self::PodLogs, Self::Traces];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -33,11 +35,21 @@ impl Class {
             Self::Metrics => "metrics",
             Self::OwnLog => "own-log",
             Self::PodLogs => "pod-logs",
+            Self::Traces => "traces",
         }
     }
 
     pub(crate) fn signal(self) -> Signal {
-        if self == Self::Metrics { Signal::Metrics } else { Signal::Logs }
+        match self {
+            Self::Events | Self::OwnLog | Self::PodLogs => Signal::Logs,
+            Self::Metrics => Signal::Metrics,
+            Self::Traces => Signal::Traces,
+        }
+    }
+
+    /// Whether it waits on disk. Spans do not, because a busy server would wear out the flash during an outage.
+    pub(crate) fn is_spooled(self) -> bool {
+        self != Self::Traces
     }
 
     /// The part of the daily limit that no other class can use.
@@ -45,6 +57,7 @@ impl Class {
         match self {
             Self::Events | Self::OwnLog => limit / 10,
             Self::Metrics | Self::PodLogs => limit / 5,
+            Self::Traces => 0,
         }
     }
 
@@ -54,6 +67,7 @@ impl Class {
             Self::Events | Self::OwnLog => size / 8,
             Self::Metrics => size / 4,
             Self::PodLogs => size / 2,
+            Self::Traces => 0,
         }
     }
 }
@@ -106,8 +120,9 @@ mod tests {
         let mut usage = Usage::default();
         assert_eq!(usage.available(Class::PodLogs, 1000, &Class::ALL), 600);
         assert_eq!(usage.available(Class::Metrics, 1000, &[Class::Metrics]), 1000);
+        assert_eq!(usage.available(Class::Traces, 1000, &Class::ALL), 400);
         usage.charge(Class::PodLogs, 600);
-        assert_eq!(Class::ALL.map(|class| usage.available(class, 1000, &Class::ALL)), [100, 200, 100, 0]);
+        assert_eq!(Class::ALL.map(|class| usage.available(class, 1000, &Class::ALL)), [100, 200, 100, 0, 0]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 use sampan_http::connect::{Connector, Origin, Scheme};
 use sampan_http::tls::{self, Authorities, ClientIdentity};
+use sampan_trace::Sampler;
 use sampan_util::error::chain;
 
 macro_rules! variables {
@@ -17,6 +18,7 @@ macro_rules! variables {
                 concat!("OTEL_EXPORTER_OTLP_", $setting),
                 concat!("OTEL_EXPORTER_OTLP_LOGS_", $setting),
                 concat!("OTEL_EXPORTER_OTLP_METRICS_", $setting),
+                concat!("OTEL_EXPORTER_OTLP_TRACES_", $setting),
             )*
             $($other,)*
         ]
@@ -28,6 +30,7 @@ pub const VARIABLES: &[&str] = variables!(
     "ENDPOINT" "HEADERS" "PROTOCOL" "COMPRESSION" "TIMEOUT" "CERTIFICATE" "CLIENT_CERTIFICATE" "CLIENT_KEY";
     "OTEL_SDK_DISABLED" "OTEL_LOGS_EXPORTER" "OTEL_METRICS_EXPORTER" "OTEL_RESOURCE_ATTRIBUTES" "OTEL_SERVICE_NAME"
     "OTEL_METRIC_EXPORT_INTERVAL" "OTEL_BLRP_SCHEDULE_DELAY"
+    "OTEL_TRACES_EXPORTER" "OTEL_TRACES_SAMPLER" "OTEL_TRACES_SAMPLER_ARG"
 );
 
 /// What a timeout of zero, which means no limit, is replaced with.
@@ -47,6 +50,8 @@ pub struct ConfigError {
 pub struct Config {
     pub(crate) logs: Option<Endpoint>,
     pub(crate) metrics: Option<Endpoint>,
+    pub(crate) traces: Option<Endpoint>,
+    pub(crate) sampler: Sampler,
     /// The attributes of every resource.
     pub(crate) resource: BTreeMap<String, String>,
     pub(crate) metric_interval: Duration,
@@ -58,6 +63,7 @@ pub struct Config {
 pub(crate) enum Signal {
     Logs,
     Metrics,
+    Traces,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +156,31 @@ fn duration(setting: Option<Setting>, default: u32) -> Duration {
     Duration::from_millis(given.unwrap_or(default).into())
 }
 
+/// As specified, an unknown sampler and an invalid share are ignored with a warning.
+fn sampler(variables: Variables<'_>) -> Sampler {
+    let share = || {
+        let Some(setting) = variables.get("OTEL_TRACES_SAMPLER_ARG") else { return 1.0 };
+        let parsed = setting.value.parse().ok().filter(|share: &f64| (0.0..=1.0).contains(share));
+        if parsed.is_none() {
+            tracing::warn!("{} is ignored: {:?} is not a number from 0 to 1", setting.name, setting.value);
+        }
+        parsed.unwrap_or(1.0)
+    };
+    let Some(setting) = variables.get("OTEL_TRACES_SAMPLER") else { return Sampler::default() };
+    match setting.value.to_ascii_lowercase().as_str() {
+        "always_on" => Sampler::Ratio(1.0),
+        "always_off" => Sampler::Ratio(0.0),
+        "traceidratio" => Sampler::Ratio(share()),
+        "parentbased_always_on" => Sampler::ParentBased(1.0),
+        "parentbased_always_off" => Sampler::ParentBased(0.0),
+        "parentbased_traceidratio" => Sampler::ParentBased(share()),
+        _ => {
+            tracing::warn!("{} is ignored: the sampler {:?} is not supported", setting.name, setting.value);
+            Sampler::default()
+        }
+    }
+}
+
 impl Config {
     /// Reads the [`VARIABLES`]; `None` if nothing is to be exported.
     ///
@@ -161,7 +192,8 @@ impl Config {
             return Ok(None);
         }
         let (logs, metrics) = (Endpoint::read(variables, "LOGS")?, Endpoint::read(variables, "METRICS")?);
-        if logs.is_none() && metrics.is_none() {
+        let traces = Endpoint::read(variables, "TRACES")?;
+        if logs.is_none() && metrics.is_none() && traces.is_none() {
             return Ok(None);
         }
         let mut resource = BTreeMap::from([("service.name".to_owned(), "sampan".to_owned())]);
@@ -174,6 +206,8 @@ impl Config {
         Ok(Some(Self {
             logs,
             metrics,
+            traces,
+            sampler: sampler(variables),
             resource,
             metric_interval: interval("OTEL_METRIC_EXPORT_INTERVAL", 60_000),
             delay: interval("OTEL_BLRP_SCHEDULE_DELAY", 5_000),
@@ -350,6 +384,22 @@ pub(crate) mod tests {
         assert_eq!((logs.headers.len(), metrics.headers["a"].to_str().unwrap()), (1, "Basic x=="));
         assert_eq!(logs.timeout, Duration::from_secs(10));
         assert_eq!((read.resource["service.name"].as_str(), read.resource["site"].as_str()), ("b", "x,y"));
+    }
+
+    #[test]
+    fn traces_have_their_own_switch_and_a_sampler() {
+        assert_eq!(config(&[BASE]).unwrap().unwrap().traces.unwrap().path, "/otlp/v1/traces");
+        assert!(config(&[BASE, ("OTEL_TRACES_EXPORTER", "none")]).unwrap().unwrap().traces.is_none());
+        for (name, share, expected) in [
+            ("", "0.5", Sampler::ParentBased(1.0)),
+            ("xray", "", Sampler::ParentBased(1.0)),
+            ("ALWAYS_OFF", "", Sampler::Ratio(0.0)),
+            ("traceidratio", "NaN", Sampler::Ratio(1.0)),
+            ("parentbased_traceidratio", "0.25", Sampler::ParentBased(0.25)),
+        ] {
+            let variables = [BASE, ("OTEL_TRACES_SAMPLER", name), ("OTEL_TRACES_SAMPLER_ARG", share)];
+            assert_eq!(config(&variables).unwrap().unwrap().sampler, expected, "{name}");
+        }
     }
 
     #[test]

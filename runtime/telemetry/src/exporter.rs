@@ -111,11 +111,12 @@ pub(crate) fn inbox(config: &mut Config, options: &Options) -> Arc<Inbox> {
     let is_active = |class: &Class| match class.signal() {
         Signal::Logs => config.logs.is_some(),
         Signal::Metrics => config.metrics.is_some(),
+        Signal::Traces => config.traces.is_some(),
     };
     let active: Vec<Class> = Class::ALL.into_iter().filter(is_active).collect();
     let mut common = std::mem::take(&mut config.resource);
     common.insert("k8s.node.name".to_owned(), options.node.clone());
-    Arc::new(Inbox::new(common, config.metric_interval, &active))
+    Arc::new(Inbox::new(common, config.metric_interval, config.sampler, &active))
 }
 
 /// What outlasts a restart.
@@ -189,7 +190,9 @@ impl Worker {
             limited_until: None,
         };
         let lanes = active.iter().map(lane).collect();
-        let endpoints = [(Signal::Logs, config.logs), (Signal::Metrics, config.metrics)].into_iter();
+        let endpoints =
+            [(Signal::Logs, config.logs), (Signal::Metrics, config.metrics), (Signal::Traces, config.traces)]
+                .into_iter();
         let worker = Self {
             senders: endpoints
                 .filter_map(|(signal, endpoint)| {
@@ -329,10 +332,15 @@ impl Worker {
             return self.inbox.waiting(class) >= self.send_size(class);
         }
         if round == Round::Ordinary
-            && self.inbox.waiting(class) < FLUSH_THRESHOLD
-            && !lane.writes.allows(Instant::now())
+            && (!class.is_spooled()
+                || self.inbox.waiting(class) < FLUSH_THRESHOLD && !lane.writes.allows(Instant::now()))
         {
             lane.held = batch;
+            return false;
+        }
+        if !class.is_spooled() {
+            batch.extend(self.inbox.take(class, usize::MAX));
+            self.drop_batch(class, &batch, "the process has stopped");
             return false;
         }
         // What arrives meanwhile waits for the next round.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use sampan_trace::Sampler;
 use tokio::sync::Notify;
 
 use crate::budget::Class;
@@ -25,6 +26,7 @@ pub(crate) struct Inbox {
     /// The attributes of every resource.
     common: Mutex<Arc<BTreeMap<String, String>>>,
     pub(crate) metric_interval: Duration,
+    pub(crate) sampler: Sampler,
     pub(crate) wake: Notify,
     /// One for each class that is exported.
     queues: Mutex<BTreeMap<Class, Queue>>,
@@ -63,9 +65,14 @@ impl Telemetry {
 }
 
 impl Inbox {
-    pub(crate) fn new(common: BTreeMap<String, String>, metric_interval: Duration, active: &[Class]) -> Self {
+    pub(crate) fn new(
+        common: BTreeMap<String, String>,
+        metric_interval: Duration,
+        sampler: Sampler,
+        active: &[Class],
+    ) -> Self {
         let queues = Mutex::new(active.iter().map(|class| (*class, Queue::default())).collect());
-        Self { common: Mutex::new(Arc::new(common)), metric_interval, wake: Notify::new(), queues }
+        Self { common: Mutex::new(Arc::new(common)), metric_interval, sampler, wake: Notify::new(), queues }
     }
 
     pub(crate) fn common(&self) -> Arc<BTreeMap<String, String>> {
@@ -83,9 +90,11 @@ impl Inbox {
             queue.overflow += otlp::count(class.signal(), &request);
             return;
         }
+        // What is not spooled stays here during an outage, and must not cause a round for each record.
+        let is_backlog = !class.is_spooled() && queue.bytes >= FLUSH_THRESHOLD;
         queue.bytes += request.len();
         queue.requests.push_back(request);
-        if queue.bytes >= FLUSH_THRESHOLD {
+        if queue.bytes >= FLUSH_THRESHOLD && !is_backlog {
             self.wake.notify_one();
         }
     }

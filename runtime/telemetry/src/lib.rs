@@ -1,8 +1,8 @@
-//! Exports pods' logs, sampan's own log, events and metrics by OTLP over HTTP.
+//! Exports pods' logs, sampan's own log, events, metrics and spans by OTLP over HTTP.
 //!
 //! Producers put records into a bounded inbox ([`Telemetry`]). One thread ([`Exporter`]) takes them from there and from
 //! the pods' log files, and sends them within a daily budget. What cannot be sent goes to a spool on disk, except lines
-//! that can wait in their log file. Delivery is at least once.
+//! that can wait in their log file, and spans. Delivery is at least once.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod budget;
@@ -18,6 +18,7 @@ mod sender;
 mod spool;
 #[cfg(test)]
 mod tests;
+mod traces;
 
 pub use config::{Config, ConfigError, VARIABLES};
 pub use exporter::{Exporter, Options};

@@ -158,7 +158,69 @@ pub(crate) struct MetricsRequest {
     pub(crate) resource_metrics: Vec<ResourceMetrics>,
 }
 
-/// The response of either signal.
+#[derive(Clone, PartialEq, Message, Serialize)]
+pub(crate) struct Status {
+    #[prost(int32, tag = "3")]
+    pub(crate) code: i32,
+}
+
+#[derive(Clone, PartialEq, Message, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Span {
+    #[prost(bytes = "vec", tag = "1")]
+    #[serde(serialize_with = "hex")]
+    pub(crate) trace_id: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    #[serde(serialize_with = "hex")]
+    pub(crate) span_id: Vec<u8>,
+    #[prost(string, tag = "3")]
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) trace_state: String,
+    #[prost(bytes = "vec", tag = "4")]
+    #[serde(skip_serializing_if = "is_default", serialize_with = "hex")]
+    pub(crate) parent_span_id: Vec<u8>,
+    #[prost(string, tag = "5")]
+    pub(crate) name: String,
+    #[prost(int32, tag = "6")]
+    pub(crate) kind: i32,
+    #[prost(fixed64, tag = "7")]
+    #[serde(serialize_with = "digits")]
+    pub(crate) start_time_unix_nano: u64,
+    #[prost(fixed64, tag = "8")]
+    #[serde(serialize_with = "digits")]
+    pub(crate) end_time_unix_nano: u64,
+    #[prost(message, repeated, tag = "9")]
+    pub(crate) attributes: Vec<KeyValue>,
+    #[prost(message, optional, tag = "15")]
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) status: Option<Status>,
+}
+
+#[derive(Clone, PartialEq, Message, Serialize)]
+pub(crate) struct ScopeSpans {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) scope: Option<Scope>,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) spans: Vec<Span>,
+}
+
+#[derive(Clone, PartialEq, Message, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ResourceSpans {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) resource: Option<Resource>,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) scope_spans: Vec<ScopeSpans>,
+}
+
+#[derive(Clone, PartialEq, Message, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TracesRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) resource_spans: Vec<ResourceSpans>,
+}
+
+/// The response of any signal.
 #[derive(Clone, PartialEq, Message)]
 struct Response {
     #[prost(message, optional, tag = "1")]
@@ -182,6 +244,11 @@ fn digits<S: Serializer>(number: &u64, serializer: S) -> Result<S::Ok, S::Error>
 
 fn optional_digits<S: Serializer>(number: &Option<i64>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&number.unwrap_or_default())
+}
+
+/// OTLP's JSON has the IDs of traces and spans in hexadecimal digits.
+fn hex<S: Serializer>(id: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&sampan_util::hex::encode(id))
 }
 
 pub(crate) fn nanos(time: Timestamp) -> u64 {
@@ -242,7 +309,15 @@ pub(crate) fn metrics(resource: Resource, metrics: Vec<Metric>) -> Vec<u8> {
     MetricsRequest { resource_metrics }.encode_to_vec()
 }
 
-/// The number of log records or data points in concatenated requests.
+/// An encoded request with one span.
+pub(crate) fn traces(resource: Resource, span: Span) -> Vec<u8> {
+    let scope_spans =
+        vec![ScopeSpans { scope: Some(Scope { name: "sampan".to_owned() }), spans: vec![span] }];
+    let resource_spans = vec![ResourceSpans { resource: Some(resource), scope_spans }];
+    TracesRequest { resource_spans }.encode_to_vec()
+}
+
+/// The number of log records, data points or spans in concatenated requests.
 pub(crate) fn count(signal: Signal, batch: &[u8]) -> u64 {
     let count: usize = match signal {
         Signal::Logs => {
@@ -252,6 +327,10 @@ pub(crate) fn count(signal: Signal, batch: &[u8]) -> u64 {
         Signal::Metrics => {
             let resources = MetricsRequest::decode(batch).unwrap_or_default().resource_metrics;
             resources.iter().flat_map(|of| &of.scope_metrics).map(|scope| scope.metrics.len()).sum()
+        }
+        Signal::Traces => {
+            let resources = TracesRequest::decode(batch).unwrap_or_default().resource_spans;
+            resources.iter().flat_map(|of| &of.scope_spans).map(|scope| scope.spans.len()).sum()
         }
     };
     count as u64
@@ -264,6 +343,8 @@ pub(crate) fn body(signal: Signal, protocol: Protocol, batch: &[u8]) -> Option<V
         (Signal::Logs, Protocol::Json) => serde_json::to_vec(&merged_logs(batch)?).ok(),
         (Signal::Metrics, Protocol::Protobuf) => Some(batch.to_vec()),
         (Signal::Metrics, Protocol::Json) => serde_json::to_vec(&MetricsRequest::decode(batch).ok()?).ok(),
+        (Signal::Traces, Protocol::Protobuf) => Some(merged_traces(batch)?.encode_to_vec()),
+        (Signal::Traces, Protocol::Json) => serde_json::to_vec(&merged_traces(batch)?).ok(),
     }
 }
 
@@ -282,6 +363,19 @@ fn merged_logs(batch: &[u8]) -> Option<LogsRequest> {
     Some(request)
 }
 
+/// Joins all spans of a resource, because those of several pods and of the ingress alternate. A batch has only one scope.
+fn merged_traces(batch: &[u8]) -> Option<TracesRequest> {
+    let mut resource_spans: Vec<ResourceSpans> = Vec::new();
+    for next in TracesRequest::decode(batch).ok()?.resource_spans {
+        let same = resource_spans.iter_mut().find(|kept| kept.resource == next.resource);
+        match same.and_then(|kept| kept.scope_spans.first_mut()) {
+            Some(scope) => scope.spans.extend(next.scope_spans.into_iter().flat_map(|scope| scope.spans)),
+            None => resource_spans.push(next),
+        }
+    }
+    Some(TracesRequest { resource_spans })
+}
+
 /// How many records a successful response reports as rejected.
 pub(crate) fn rejected(protocol: Protocol, response: &[u8]) -> Option<u64> {
     match protocol {
@@ -289,7 +383,8 @@ pub(crate) fn rejected(protocol: Protocol, response: &[u8]) -> Option<u64> {
         Protocol::Json => {
             let response: serde_json::Value = serde_json::from_slice(response).ok()?;
             let partial = response.get("partialSuccess")?;
-            let count = partial.get("rejectedLogRecords").or_else(|| partial.get("rejectedDataPoints"))?;
+            let names = ["rejectedLogRecords", "rejectedDataPoints", "rejectedSpans"];
+            let count = names.into_iter().find_map(|name| partial.get(name))?;
             count.as_u64().or_else(|| count.as_str()?.parse().ok())
         }
     }
@@ -339,9 +434,34 @@ mod tests {
     }
 
     #[test]
+    fn spans_are_encoded_as_the_reference_implementation_does() {
+        use std::time::{Duration, UNIX_EPOCH};
+
+        use sampan_trace::{Context, Kind, Record};
+
+        let context =
+            Context { trace_id: 0xab, span_id: 1, parent_id: None, is_sampled: true, state: String::new() };
+        let server = Record {
+            context: context.clone(),
+            name: "GET".to_owned(),
+            kind: Kind::Server,
+            start: UNIX_EPOCH + Duration::from_secs(1_700_000_000),
+            duration: Duration::from_nanos(5),
+            attributes: vec![("server.port", sampan_trace::Value::Integer(80))],
+            has_failed: false,
+        };
+        let context = Context { span_id: 2, parent_id: Some(1), state: "a=1".to_owned(), ..context };
+        let client = Record { context, kind: Kind::Client, has_failed: true, ..server.clone() };
+        let resource = || Resource::new(&BTreeMap::new(), &[("k8s.node.name", "n1")]);
+        let batch = [server, client].map(|record| traces(resource(), crate::traces::span(record))).concat();
+        assert_golden("traces", Signal::Traces, &batch);
+    }
+
+    #[test]
     fn a_partial_success_has_a_count() {
         assert_eq!(rejected(Protocol::Protobuf, &[0x0a, 2, 0x08, 3]), Some(3));
         assert_eq!(rejected(Protocol::Json, br#"{"partialSuccess":{"rejectedLogRecords":"3"}}"#), Some(3));
+        assert_eq!(rejected(Protocol::Json, br#"{"partialSuccess":{"rejectedSpans":2}}"#), Some(2));
         assert_eq!(rejected(Protocol::Json, b"{}"), None);
     }
 }

@@ -11,12 +11,13 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use sampan_kubelet::unsent_logs;
 use sampan_meter::{Cap, Meter, Plan};
+use sampan_trace::Tracer;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::tests::config;
 use crate::exporter::{Options, Round, Worker, inbox};
-use crate::otlp::LogsRequest;
+use crate::otlp::{LogsRequest, TracesRequest};
 use crate::{Telemetry, spool};
 
 #[derive(Default)]
@@ -25,6 +26,8 @@ struct Received {
     bytes: usize,
     /// The bodies of accepted records.
     lines: Vec<String>,
+    /// The number of accepted spans.
+    spans: usize,
 }
 
 fn serve(stream: &TcpStream, received: &Mutex<Received>) -> Option<()> {
@@ -34,7 +37,8 @@ fn serve(stream: &TcpStream, received: &Mutex<Received>) -> Option<()> {
         while !head.ends_with("\r\n\r\n") {
             reader.read_line(&mut head).ok().filter(|count| *count > 0)?;
         }
-        assert!(head.starts_with("POST /v1/logs ") && head.contains("api-key: a b"), "{head}");
+        let has_spans = head.starts_with("POST /v1/traces ");
+        assert!((has_spans || head.starts_with("POST /v1/logs ")) && head.contains("api-key: a b"), "{head}");
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;
         let mut packed = vec![0; length.parse().ok()?];
         reader.read_exact(&mut packed).ok()?;
@@ -42,7 +46,10 @@ fn serve(stream: &TcpStream, received: &Mutex<Received>) -> Option<()> {
         flate2::read::GzDecoder::new(packed.as_slice()).read_to_end(&mut body).unwrap();
         let mut received = received.lock();
         received.bytes += head.len() + packed.len();
-        if received.status == 200 {
+        if received.status == 200 && has_spans {
+            let resources = TracesRequest::decode(body.as_slice()).unwrap().resource_spans.into_iter();
+            received.spans += resources.flat_map(|of| of.scope_spans).flat_map(|scope| scope.spans).count();
+        } else if received.status == 200 {
             let resources = LogsRequest::decode(body.as_slice()).unwrap().resource_logs.into_iter();
             let records = resources.flat_map(|of| of.scope_logs).flat_map(|scope| scope.log_records);
             received.lines.extend(records.filter_map(|record| record.body?.string_value));
@@ -84,6 +91,10 @@ impl Node {
 
     /// Starts the exporter anew, with a receiver that responds with `status`.
     fn start(&self, status: u16) -> (Worker, Telemetry) {
+        self.start_with(status, (self.meter)())
+    }
+
+    fn start_with(&self, status: u16, meter: Meter) -> (Worker, Telemetry) {
         self.received.lock().status = status;
         let variables =
             [("ENDPOINT", self.url.as_str()), ("COMPRESSION", "gzip"), ("HEADERS", "api-key=a%20b")];
@@ -94,7 +105,7 @@ impl Node {
             log_roots: vec![self.path("logs")],
             daily_limit: self.daily_limit,
             spool_size: self.spool_size,
-            meter: (self.meter)(),
+            meter,
         };
         let inbox = inbox(&mut config, &options);
         (Worker::new(config, options, Arc::clone(&inbox), CancellationToken::new()), Telemetry(inbox))
@@ -209,6 +220,43 @@ async fn at_the_data_cap_the_export_waits_and_loses_nothing() {
     node.meter = Meter::default;
     finish(node.start(200).0).await;
     assert_eq!(node.numbers("web"), Vec::from_iter(0..20_000));
+}
+
+fn make_spans(telemetry: &Telemetry, count: usize) {
+    let tracer = Tracer::new(telemetry.tracing().unwrap(), Vec::new());
+    for _ in 0..count {
+        tracer.server_span(&mut http::Request::new(()), &http::uri::Scheme::HTTP);
+    }
+}
+
+#[tokio::test]
+async fn spans_wait_at_the_data_cap_in_bounded_memory() {
+    let node = Node::new();
+    let meter = Meter::default();
+    meter.set_annotated(Plan { cap: Some(Cap::Bytes(10_000)), reset_day: None });
+    meter.record(sampan_meter::Use::Telemetry, 10_000);
+    let (mut worker, telemetry) = node.start_with(200, meter.clone());
+    for _ in 0..4 {
+        make_spans(&telemetry, 3000);
+        assert!(!Box::pin(worker.round(Round::Ordinary)).await);
+    }
+    assert_eq!(node.received.lock().bytes, 0);
+    assert!(!node.path("otlp/traces").exists());
+
+    meter.set_annotated(Plan { cap: Some(Cap::Bytes(u64::MAX)), reset_day: None });
+    finish(worker).await;
+    let (sent, dropped) = (node.received.lock().spans as u64, node.dropped("traces"));
+    assert!(sent > 0 && dropped > 0 && sent + dropped == 12_000, "{sent} sent, {dropped} dropped");
+}
+
+#[tokio::test]
+async fn spans_that_still_wait_at_a_stop_are_counted() {
+    let node = Node::new();
+    let (worker, telemetry) = node.start(503);
+    make_spans(&telemetry, 500);
+    finish(worker).await;
+    assert_eq!(node.dropped("traces"), 500);
+    assert!(!node.path("otlp/traces").exists());
 }
 
 #[tokio::test]

@@ -19,6 +19,7 @@ use sampan_kubelet::{Kubelet, LogStorage, unsent_logs};
 use sampan_meter::Meter;
 use sampan_support::{EVENT_LOG, OWN_LOG, Process};
 use sampan_telemetry::{Config, Exporter, Options, Telemetry};
+use sampan_trace::Tracing;
 use tokio::sync::watch;
 
 use crate::components::Components;
@@ -147,6 +148,11 @@ pub fn log_flush_interval(settings: &NodeSettings) -> Duration {
 /// Whether containers' logs are exported.
 pub fn exports_pod_logs() -> bool {
     LOG_DELAY.get().is_some()
+}
+
+/// The settings for spans, if they are exported.
+pub fn span_export() -> Option<Tracing> {
+    TELEMETRY.get()?.tracing()
 }
 
 fn record_event(event: &k8s_openapi::api::core::v1::Event) {

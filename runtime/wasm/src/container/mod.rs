@@ -15,6 +15,7 @@ pub(crate) mod problems;
 pub(crate) mod profile;
 pub(crate) mod requests;
 pub(crate) mod state_directory;
+pub(crate) mod tracer;
 pub(crate) mod variables;
 
 use std::collections::BTreeSet;
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use sampan_cri::{ContainerConfig, ContainerState, ContainerStatus, RuntimeError, Succession};
 use sampan_http::proxy::Proxies;
 use sampan_images::ImageConfig;
+use sampan_trace::Tracer;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
@@ -110,6 +112,8 @@ pub(crate) struct Container {
     pub router: OnceLock<Weak<dyn Components>>,
     /// Samples the stacks of its guests on demand.
     pub profiler: Profiler,
+    /// Begins the spans of its requests, if spans are exported.
+    pub tracer: Option<Tracer>,
     /// The requests that the container has received, if it is an HTTP handler.
     pub requests: Requests,
     /// Its calls that have failed in a row.
@@ -155,6 +159,8 @@ pub(crate) struct ContainerParts {
     pub problems: Problems,
     /// Its account.
     pub account: Arc<Account>,
+    /// Its tracer, if spans are exported.
+    pub tracer: Option<Tracer>,
 }
 
 impl Container {
@@ -196,6 +202,7 @@ impl Container {
             launches: (0..making.components).map(|_| OnceCell::new()).collect(),
             router: OnceLock::new(),
             profiler: Profiler::default(),
+            tracer: making.tracer,
             requests: Requests::default(),
             failures: Failures::default(),
             problems: making.problems,

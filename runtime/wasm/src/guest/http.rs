@@ -10,8 +10,10 @@ use bytes::Bytes;
 use http::{HeaderValue, Request};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
+use sampan_trace::Span;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
+use super::CurrentSpan;
 use crate::account::Payer;
 use crate::container::Container;
 use crate::container::calls::{Callee, Depth, Destination, destination};
@@ -33,6 +35,8 @@ pub(crate) struct Outgoing {
     pub next: Option<NextRequest>,
     /// The depth of the request that it serves, if it serves one at a time.
     pub depth: Depth,
+    /// The span of the request that it works for.
+    pub span: CurrentSpan,
     /// Set when the guest is ended in the middle of its work. `None` until it sends a body.
     pub is_cut_off: Option<Arc<AtomicBool>>,
 }
@@ -109,13 +113,18 @@ impl WasiHttpHooks for Outgoing {
         options: Option<RequestOptions>,
         _processed: Box<dyn Future<Output = Result<(), Error>> + Send>,
     ) -> Box<dyn Future<Output = SendResult> + Send> {
-        let request = request.map(|body| self.guard(body));
+        let mut request = request.map(|body| self.guard(body));
+        let span = self.span.get().map(|parent| parent.client_span(&mut request));
+        if let Some(span) = &span {
+            // A component of the same application finds its parent there.
+            request.extensions_mut().insert(span.as_parent().clone());
+        }
         let container = self.container.clone();
         let next = self.next.take();
         let depth = self.depth;
         let destination = self.grants.as_ref().map(|grants| destination(grants, request.uri()));
         // wasmtime may run the request in a task of its own.
-        Box::new(Payer::of(&self.container.account).poll(async move {
+        let sending = Payer::of(&self.container.account).poll(async move {
             match destination {
                 Some(Destination::Denied) => return Err(Error::HttpRequestDenied),
                 Some(Destination::Inside(callee)) => {
@@ -131,8 +140,27 @@ impl WasiHttpHooks for Outgoing {
             }
             let (response, driver) = sent?;
             Ok((container.traffic.received.response(response), driver))
-        }))
+        });
+        match span {
+            Some(span) => Box::new(traced(span, Box::pin(sending))),
+            None => Box::new(sending),
+        }
     }
+}
+
+/// Sends a request, and ends its span when the response's headers have arrived.
+async fn traced(mut span: Span, sending: impl Future<Output = SendResult>) -> SendResult {
+    let sent = sending.await;
+    match &sent {
+        Ok((response, _)) => span.set_status(response.status()),
+        Err(error) => span.fail(&error_type(error)),
+    }
+    sent
+}
+
+/// The name of an error's variant, without its fields, which may quote data.
+fn error_type(error: &Error) -> String {
+    format!("{error:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 /// Whether the end of a request shows that its server is away, overloaded or starting.

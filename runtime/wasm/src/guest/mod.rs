@@ -7,6 +7,7 @@
 
 mod caller;
 pub(crate) mod candidates;
+mod current_span;
 mod custom_states;
 pub(crate) mod files;
 mod host_state;
@@ -31,6 +32,7 @@ use wasmtime_wasi_http::p2::body::{HostOutgoingBody, StreamContext};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
 pub use self::caller::{Caller, Charge};
+pub(crate) use self::current_span::CurrentSpan;
 pub(crate) use self::custom_states::CustomStates;
 use self::files::{CoreFiles, Files};
 pub(crate) use self::host_state::{HostState, SqliteLoadError, SqliteLoader};
@@ -103,6 +105,7 @@ impl Guest {
             grants: launch.grants.clone(),
             next: None,
             depth: Depth::default(),
+            span: CurrentSpan::Fixed(None),
             is_cut_off: None,
         };
         Self {

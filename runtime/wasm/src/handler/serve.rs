@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::select;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use http::header::{CONNECTION, HeaderValue};
+use http::uri::Scheme;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
@@ -305,12 +306,21 @@ impl Handler {
         if !is_probe {
             self.container.requests.add();
         }
+        let tracer = self.container.tracer.as_ref().filter(|_| !is_probe);
+        let span = tracer.map(|tracer| tracer.server_span(&mut request, &Scheme::HTTP));
+        if let Some(span) = &span {
+            request.extensions_mut().insert(span.as_parent().clone());
+        }
         let traffic = &self.container.traffic;
         let response = self.router.respond(traffic.received.request(request), client).await;
         if !is_probe {
             self.record_outcome(&response);
         }
-        traffic.sent.response(response)
+        let response = traffic.sent.response(response);
+        match span {
+            Some(span) => span.end_with(response).map(WasiBody::new),
+            None => response,
+        }
     }
 
     /// A refused request says nothing about the handler, and neither does the node's own response to an overload.

@@ -23,6 +23,7 @@ mod sqlite;
 mod store;
 mod tls;
 mod toolbox;
+mod trace;
 
 use wasmtime::component::{Component, HasSelf, Linker, LinkerInstance, Resource};
 
@@ -58,6 +59,7 @@ const INTERFACES: &[(&str, Define)] = &[
     ("sampan:device/i2c-bus@0.1.0", define!(device::bindings::sampan::device::i2c_bus)),
     ("sampan:device/serial@0.1.0", define!(device::bindings::sampan::device::serial)),
     ("sampan:js/cpu", cpu::define),
+    ("sampan:js/trace", trace::define),
     ("sampan:lan/udp@0.1.0", define!(lan::bindings::sampan::lan::udp)),
     ("sampan:lifecycle/problems@0.1.0", define!(lifecycle::bindings::sampan::lifecycle::problems)),
     (READINESS, define!(lifecycle::bindings::sampan::lifecycle::readiness)),

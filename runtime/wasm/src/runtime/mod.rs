@@ -85,6 +85,8 @@ pub struct RuntimeConfig {
     pub optimise_after: Duration,
     /// The interfaces of the program that embeds sampan.
     pub interfaces: CustomInterfaces,
+    /// The settings for the spans of requests, if they are exported.
+    pub tracing: Option<sampan_trace::Tracing>,
 }
 
 impl RuntimeConfig {
@@ -105,6 +107,7 @@ impl RuntimeConfig {
             budget: Budget::default(),
             optimise_after: Duration::ZERO,
             interfaces: CustomInterfaces::default(),
+            tracing: None,
         }
     }
 }

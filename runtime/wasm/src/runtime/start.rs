@@ -20,7 +20,7 @@ use super::{ContainerEntry, Inner, application, io_error, not_found, random_id, 
 use crate::account::{Account, FileThreads, MemoryFiles, WarningSink, Workload};
 use crate::command;
 use crate::container::problems::Problems;
-use crate::container::{Container, ContainerParts, Launch, Termination, host_ports};
+use crate::container::{Container, ContainerParts, Launch, Termination, host_ports, tracer};
 use crate::fs::{Kind, NameFiles, Plan, plan};
 use crate::guest::program::{LoadError, Program};
 use crate::guest::{HostState, Instantiator, SqliteLoader};
@@ -135,6 +135,7 @@ impl Inner {
             self.sqlite_loader(),
             self.config.interfaces.granted(&config),
         );
+        let tracing = self.config.tracing.as_ref();
         let making = ContainerParts {
             record,
             net,
@@ -153,6 +154,7 @@ impl Inner {
             volumes: self.volumes.clone(),
             problems: Problems::new(self.events.clone()),
             account,
+            tracer: tracing.map(|tracing| tracer::of(tracing, &sandbox.config.pod, &config)),
         };
         let linked = Arc::new(LinkedContainer::new(Container::new(config, making), host, program));
         self.tables.lock().containers.insert(id.clone(), ContainerEntry::Current(linked.clone()));

@@ -44,6 +44,7 @@ mod storage;
 mod text;
 mod tls_server;
 mod toolbox;
+mod traces;
 mod volumes;
 
 #[global_allocator]

@@ -49,11 +49,7 @@ impl Application {
 
     /// Adds the handler of `text/relay.wat` as `NAME.wasm`; without a host it echoes its request's headers.
     fn relay(&self, name: &str, host: &str) {
-        let types = include_str!("text/handler.wat");
-        let types = &types[types.find("(type $dns ").unwrap()..types.find("(export \"fields\"").unwrap()];
-        let text = include_str!("text/relay.wat").replace("ERROR_CODE", types).replace("HOST_NAME", host);
-        let text = text.replace("HOST_LENGTH", &host.len().to_string());
-        self.write(&format!("{name}.wasm"), wat::parse_str(text).unwrap());
+        self.write(&format!("{name}.wasm"), wat::parse_str(super::text::relay(host)).unwrap());
     }
 
     /// Imports a manifest with these triggers and components.

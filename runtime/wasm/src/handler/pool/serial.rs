@@ -22,7 +22,7 @@ use super::standby::Start;
 use super::{Entry, Failure, Job, Outcome, Pool, Reply};
 use crate::account::{self, CpuMetered, InstanceAccount, Priority};
 use crate::container::calls::Depth;
-use crate::guest::Guest;
+use crate::guest::{CurrentSpan, Guest};
 
 /// The instances of one component.
 pub(super) struct Instances {
@@ -96,6 +96,7 @@ impl Instance {
     async fn handle(&mut self, request: Request<WasiBody>, reply: &SharedReply) -> wasmtime::Result<()> {
         self.store.data_mut().outgoing.depth =
             request.extensions().get::<Depth>().copied().unwrap_or_default();
+        self.store.data_mut().outgoing.span = CurrentSpan::Fixed(request.extensions().get().cloned());
         self.store.data_mut().has_returned = false;
         let guests = reply.clone();
         let respond = move |response| {

@@ -20,7 +20,7 @@ use super::standby::Start;
 use super::{Entry, Job, Pool, is_serial};
 use crate::account::{Idle, InstanceAccount, Priority};
 use crate::container::Launch;
-use crate::guest::Guest;
+use crate::guest::{CurrentSpan, Guest};
 use crate::handler::exchange::Exchange;
 use crate::handler::queue::Assignment;
 
@@ -322,8 +322,12 @@ impl<'a> EventLoop<'a> {
         exchange.has_instance.store(true, Relaxed);
         self.watch.outstanding.lock().push((deadline, exchange));
         let proxy = self.proxy;
-        let prepared = accessor
-            .with(|mut access| Prepared::new(access.as_context_mut(), proxy, request, Guest::http, reply));
+        let prepared = accessor.with(|mut access| {
+            if let Some(parent) = request.extensions().get().cloned() {
+                CurrentSpan::set_for_next_call(access.as_context_mut(), parent);
+            }
+            Prepared::new(access.as_context_mut(), proxy, request, Guest::http, reply)
+        });
         async move { prepared?.run(accessor, tokio::time::sleep_until(deadline)).await }
     }
 

@@ -15,6 +15,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use sampan_trace::Parent;
 use sampan_util::error::chain;
 use tokio::sync::Mutex;
 use wasmtime::Result;
@@ -128,16 +129,29 @@ impl Connection {
         })
     }
 
-    /// Runs a statement whose result may have so many bytes.
-    async fn query(self, statement: String, parameters: Vec<Value>, max_bytes: u64) -> Result<Rows, Error> {
+    /// Runs a statement whose result may have so many bytes. `parent` is the span of the request that it is for.
+    async fn query(
+        self,
+        parent: Option<Parent>,
+        statement: String,
+        parameters: Vec<Value>,
+        max_bytes: u64,
+    ) -> Result<Rows, Error> {
         let max_bytes = max_bytes.min(MAX_RESULT_BYTES);
         let parameters = parameters.into_iter().map(Into::into).collect();
         let mut slot = self.0.0.lock().await;
         // The session is out of its slot during the exchange, so that a failure or a cancellation drops it.
         let mut session = slot.take().ok_or(Error::InvalidConnection)?;
         let in_memory = if max_bytes <= room(session.account()) { u64::MAX } else { FIRST_BYTES };
+        let span = parent.map(|parent| parent.sqlite_span(&session.name, &statement));
         let request = Request::Execute { statement, parameters, max_bytes };
-        let result = session.exchange(&request, in_memory).await?;
+        let result = session.exchange(&request, in_memory).await;
+        if let Some(mut span) = span
+            && let Some(error_type) = error_type(&result)
+        {
+            span.fail(error_type);
+        }
+        let result = result?;
         *slot = Some(session);
         result.map_err(|failure| match failure {
             Failure::TooLarge => Error::Io(format!("the result is larger than {max_bytes} bytes")),
@@ -149,12 +163,13 @@ impl Connection {
     async fn execute(
         self,
         account: &Account,
+        parent: Option<Parent>,
         statement: String,
         parameters: Vec<Value>,
     ) -> Result<QueryResult, Error> {
         let room = room(account);
         let max_bytes = (room / 2).min(account.node().largest_copy() as u64 / 8);
-        let mut result = self.query(statement, parameters, max_bytes).await?;
+        let mut result = self.query(parent, statement, parameters, max_bytes).await?;
         if result.decoded_bytes() > room && !result.is_of_write {
             return Err(Error::Io(format!(
                 "the result is larger than the {room} bytes for which the container has room; read it with sampan:sqlite"
@@ -169,6 +184,17 @@ impl Connection {
 
     async fn state(self) -> State {
         self.0.0.lock().await.as_ref().map_or_else(State::default, |session| session.state)
+    }
+}
+
+/// How a statement has failed, for its span. SQLite's own message may quote values.
+fn error_type(result: &io::Result<Result<Rows, Failure>>) -> Option<&'static str> {
+    match result {
+        Ok(Ok(_)) => None,
+        Ok(Err(Failure::Full)) => Some("DatabaseFull"),
+        Ok(Err(Failure::TooLarge)) => Some("ResultTooLarge"),
+        Ok(Err(Failure::NeedsTurn)) => Some("DatabaseLocked"),
+        Ok(Err(Failure::Other(_))) | Err(_) => Some("_OTHER"),
     }
 }
 
@@ -198,7 +224,8 @@ macro_rules! common_methods {
             parameters: Vec<Value>,
         ) -> Result<Result<QueryResult, Error>> {
             let account = self.container().account.clone();
-            Ok(self.table().get(&connection)?.clone().execute(&account, statement, parameters).await)
+            let parent = self.outgoing.span.get();
+            Ok(self.table().get(&connection)?.clone().execute(&account, parent, statement, parameters).await)
         }
 
         async fn drop(&mut self, connection: Resource<Connection>) -> Result<()> {
@@ -246,10 +273,12 @@ impl v3::HostConnectionWithStore<Guest> for HasSelf<Guest> {
         statement: String,
         parameters: Vec<Value>,
     ) -> Result<Result<StreamedRows, Error>> {
-        let mut result = match connection(host, &resource)?.query(statement, parameters, u64::MAX).await {
-            Ok(result) => result,
-            Err(error) => return Ok(Err(error)),
-        };
+        let parent = host.with(|mut access| access.get().outgoing.span.get());
+        let mut result =
+            match connection(host, &resource)?.query(parent, statement, parameters, u64::MAX).await {
+                Ok(result) => result,
+                Err(error) => return Ok(Err(error)),
+            };
         let columns = std::mem::take(&mut result.columns);
         let rows = streaming::Producer::new(result);
         let end = std::future::ready(Result::<_>::Ok(Ok(())));

@@ -37,7 +37,7 @@ pub(super) struct Session {
     database: Option<Arc<Handle>>,
     turn: Turn,
     /// The stem of the database's file.
-    name: String,
+    pub name: String,
     /// The state after the last response.
     pub state: State,
     container: Arc<Container>,

@@ -42,8 +42,9 @@ impl streaming::Host for Guest {
         max_bytes: u64,
     ) -> Result<Result<(QueryResult, Option<Resource<Cursor>>), Error>> {
         let connection = self.table().get(&connection)?.clone();
+        let parent = self.outgoing.span.get();
         let begin = async {
-            let mut result = connection.query(statement, parameters, max_bytes).await?;
+            let mut result = connection.query(parent, statement, parameters, max_bytes).await?;
             Ok((next_rows(&mut result).await?, result))
         };
         let (rows, mut rest) = match begin.await {

@@ -334,6 +334,14 @@ pub(crate) fn handler(handle: &str) -> String {
     include_str!("handler.wat").replace("HANDLE", handle)
 }
 
+/// A handler of WASI 0.2 that relays its requests to a host. Without one, it echoes its request's headers.
+pub(crate) fn relay(host: &str) -> String {
+    let types = include_str!("handler.wat");
+    let types = &types[types.find("(type $dns ").unwrap()..types.find("(export \"fields\"").unwrap()];
+    let text = include_str!("relay.wat").replace("ERROR_CODE", types).replace("HOST_NAME", host);
+    text.replace("HOST_LENGTH", &host.len().to_string())
+}
+
 /// A handler of WASI 0.3; `handle` is the body of a core function with `$answer` (200 plus the
 /// count of requests) and `$refuse` (the error code `HTTP-request-denied`).
 pub(crate) fn handler_p3(handle: &str) -> String {
