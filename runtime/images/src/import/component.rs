@@ -194,7 +194,8 @@ fn componentize(module: &[u8]) -> Result<Vec<u8>, ImportError> {
         } else {
             WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER
         };
-        ComponentEncoder::default().module(module)?.adapter(PREVIEW_1, adapter)?.encode()
+        // Without debug names, the functions that pass a guest's calls on have only numbers in backtraces and profiles.
+        ComponentEncoder::default().debug_names(true).module(module)?.adapter(PREVIEW_1, adapter)?.encode()
     });
     encoded.map_err(|error| {
         ImportError::unsupported(format!(
@@ -226,6 +227,18 @@ mod tests {
     fn outcome(module: &[u8]) -> Result<(Flavor, bool), String> {
         let outcome = runnable(module, &Budget::default()).map_err(|error| format!("{error:?}"))?;
         Ok((outcome.0, outcome.1.is_some()))
+    }
+
+    #[test]
+    fn a_component_names_its_modules_functions_and_those_that_pass_calls_on() {
+        let body = r#"(import "$root" "say" (func (param i32 i32))) (func $main.main (export "_start"))"#;
+        let component = componentize(&typed(body, "import say: func(text: string);")).unwrap();
+        let names = Parser::new(0).parse_all(&component).filter_map(|payload| match payload.unwrap() {
+            Payload::CustomSection(section) if section.name() == "name" => Some(section.data()),
+            _ => None,
+        });
+        let names: String = names.map(String::from_utf8_lossy).collect();
+        assert!(names.contains("main.main") && names.contains("indirect-$root-say"), "{names:?}");
     }
 
     #[test]

@@ -40,7 +40,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::cpu::{CpuAccount, CpuTask};
-pub(crate) use self::cpu::{Priority, time_waited, timeout_without_waits, yield_if_due};
+pub(crate) use self::cpu::{Priority, time_ran, time_waited, timeout_without_waits, yield_if_due};
 use self::estimate::Estimate;
 pub(crate) use self::file_threads::{AbandonedThreads, FileThreads, Workload};
 pub(crate) use self::files::MemoryFiles;

@@ -138,6 +138,7 @@ impl<T: Send> Visitor<T> {
         let guest = self.0.clone();
         let runtime = tokio::runtime::Handle::current();
         let waited = cpu::time_waited();
+        let ran = cpu::time_ran();
         let payer = Payer::current();
         let counted = threads.visits().token();
         let visit = move || {
@@ -145,12 +146,15 @@ impl<T: Send> Visitor<T> {
             // The guest's sockets, timers and tasks stay with the runtime from which it has come.
             let _runtime = runtime.enter();
             let _place = PlaceGuard(set_place(Place::Visiting));
+            let began = Instant::now();
             let polled =
-                payer.run(|| cpu::outside_of_turns(waited, |ends| poll_until(&mut guest.lock(), ends)));
+                payer.run(|| cpu::outside_of_turns(waited, ran, |ends| poll_until(&mut guest.lock(), ends)));
             drop(guest);
-            Ok(polled)
+            Ok((polled, began.elapsed()))
         };
-        threads.run(visit).await
+        let (polled, took) = threads.run(visit).await?;
+        cpu::add_time_ran(took);
+        Ok(polled)
     }
 
     fn take(&self) -> BoxFuture<'static, T> {

@@ -1,8 +1,8 @@
 //! CPU profiles of running containers, as folded stacks: the text format that speedscope and flame graph tools read.
 //!
 //! A guest's stack can only be read while it calls the host or yields. It yields after a fixed amount of fuel, wherever it
-//! is, so the stack is sampled there: each sample stands for the time that the guests have run since the last one. Time in
-//! the host is not part of the profile.
+//! is, so the stack is sampled there: each sample stands for the time that the guests have run since the last one. The time
+//! for which the host works on the guests' calls is sampled in the same way, when a call returns. Waiting is left out.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -16,10 +16,13 @@ use wasmtime::{AsContext as _, CallHook, FrameInfo, StoreHookState, WasmBacktrac
 
 use super::Container;
 use crate::account::heap::Owner;
+use crate::account::time_ran;
 
 /// The command that records a profile in any WebAssembly container.
 pub(crate) const COMMAND: &str = "sampan-profile";
-/// The guests' time for each sample.
+/// The frame that stands for the host's work.
+const HOST: &str = "[host]";
+/// The time for each sample.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(1);
 /// The default duration of a recording.
 const DEFAULT_SECONDS: u64 = 10;
@@ -51,7 +54,13 @@ pub(crate) struct Profiler {
 #[derive(Default)]
 struct Recording {
     /// The guests' time that no sample stands for yet.
-    unsampled: Duration,
+    in_guests: Duration,
+    /// The same for the time in their calls of the host.
+    in_calls: Duration,
+    /// The host's time while no guest had a stack, as during an asynchronous call.
+    between_calls: Duration,
+    /// The helpers' time that is part of no other count, because their call has begun earlier or has not returned yet.
+    in_helpers: Duration,
     /// Microseconds by stack.
     stacks: HashMap<String, u128>,
     bytes: usize,
@@ -86,7 +95,10 @@ pub(crate) async fn record(container: &Container, arguments: &[String]) -> Resul
     *profiler.recording.lock() = Some(Box::default());
     // A container that ends earlier ends the recording.
     let _ = tokio::time::timeout(Duration::from_secs(seconds), container.ended.cancelled()).await;
-    let recording = profiler.recording.lock().take().unwrap_or_default();
+    let mut recording = profiler.recording.lock().take().unwrap_or_default();
+    if let Some(time) = take_sample(&mut (recording.between_calls + recording.in_helpers)) {
+        recording.add(HOST.to_owned(), time);
+    }
     if recording.stacks.is_empty() {
         return Err(ProfileError::NoSamples);
     }
@@ -94,6 +106,18 @@ pub(crate) async fn record(container: &Container, arguments: &[String]) -> Resul
 }
 
 impl Recording {
+    /// Counts a phase of a program that has ended.
+    fn count(&mut self, phase: Phase, time: Duration) {
+        match phase {
+            Phase::Guest(_) => self.in_guests += time,
+            Phase::Call(_) => self.in_calls += time,
+            Phase::Returned(_) => self.between_calls += time,
+        }
+        if !matches!(phase, Phase::Guest(_)) {
+            self.in_helpers = self.in_helpers.saturating_sub(time);
+        }
+    }
+
     fn add(&mut self, mut stack: String, time: Duration) {
         if !self.stacks.contains_key(&stack) {
             self.bytes += stack.len();
@@ -111,23 +135,43 @@ impl Recording {
     }
 }
 
+/// What an instance is to a profile.
+#[derive(Clone, Copy)]
+pub(crate) enum Subject {
+    /// A program of the container, whose stacks are sampled.
+    Program,
+    /// A guest of the node's own that serves a program's call, such as SQLite. Its time is part of that call.
+    Helper,
+}
+
+/// What an instance does between two transitions, and since when. The host may wait, so it is timed by [`time_ran`].
+#[derive(Clone, Copy)]
+enum Phase {
+    Guest(Instant),
+    /// The host works on a call of the guest.
+    Call(Duration),
+    /// The guest has returned to the host.
+    Returned(Duration),
+}
+
 /// The profiler's part in one instance.
 pub(crate) struct Sampler {
     container: Arc<Container>,
+    subject: Subject,
     /// The fuel between two yields of the guest.
     yield_interval: u64,
     /// The fuel that the guest had at its last yield.
     fuel_at_yield: u64,
-    /// Since when the guest runs, during a recording.
-    since: Option<Instant>,
+    /// `None` during a yield, and outside of a recording.
+    phase: Option<Phase>,
 }
 
 impl Sampler {
     /// For an instance that begins with this fuel.
-    pub(crate) fn new(container: &Arc<Container>, fuel: u64) -> Self {
+    pub(crate) fn new(container: &Arc<Container>, subject: Subject, fuel: u64) -> Self {
         let factor = if container.profiler.is_recording.load(Relaxed) { YIELD_FACTOR } else { 1 };
         let yield_interval = FUEL_YIELD_INTERVAL / factor;
-        Self { container: container.clone(), yield_interval, fuel_at_yield: fuel, since: None }
+        Self { container: container.clone(), subject, yield_interval, fuel_at_yield: fuel, phase: None }
     }
 
     /// The interval that the instance's store must have.
@@ -140,7 +184,7 @@ impl Sampler {
     pub(crate) fn observe<T>(&mut self, store: &StoreHookState<'_, T>, hook: CallHook) {
         let is_yield = matches!(hook, CallHook::CallingHost) && self.is_yield(store);
         let is_recording = self.container.profiler.is_recording.load(Relaxed);
-        if is_recording || self.since.is_some() {
+        if is_recording || self.phase.is_some() {
             Owner::NODE.run(|| self.sample(store, hook, is_yield));
         }
     }
@@ -159,19 +203,46 @@ impl Sampler {
 
     #[cold]
     fn sample<T>(&mut self, store: &StoreHookState<'_, T>, hook: CallHook, is_yield: bool) {
-        if hook.exiting_host() {
-            self.since = Some(Instant::now());
-            return;
-        }
-        let Some(ran) = self.since.take().map(|since| since.elapsed()) else { return };
+        let ended = self.phase.take().map(|phase| (phase, phase.elapsed()));
         let mut recording = self.container.profiler.recording.lock();
         let Some(recording) = recording.as_mut() else { return };
-        recording.unsampled += ran;
-        if is_yield && recording.unsampled >= SAMPLE_PERIOD {
-            let time = std::mem::take(&mut recording.unsampled);
-            recording.add(fold(WasmBacktrace::force_capture(store).frames()), time);
+        let stack = || fold(WasmBacktrace::force_capture(store).frames());
+        match (self.subject, ended) {
+            (Subject::Helper, Some((Phase::Guest(_), time))) => recording.in_helpers += time,
+            (_, None) | (Subject::Helper, Some(_)) => {}
+            (Subject::Program, Some((phase, time))) => {
+                recording.count(phase, time);
+                if is_yield && let Some(time) = take_sample(&mut recording.in_guests) {
+                    recording.add(stack(), time);
+                }
+                if matches!(hook, CallHook::ReturningFromHost)
+                    && let Some(time) = take_sample(&mut recording.in_calls)
+                {
+                    recording.add(format!("{};{HOST}", stack()), time);
+                }
+            }
+        }
+        self.phase = match hook {
+            CallHook::CallingWasm | CallHook::ReturningFromHost => Some(Phase::Guest(Instant::now())),
+            CallHook::CallingHost if is_yield => None,
+            CallHook::CallingHost => Some(Phase::Call(time_ran())),
+            CallHook::ReturningFromWasm => Some(Phase::Returned(time_ran())),
+        };
+    }
+}
+
+impl Phase {
+    fn elapsed(self) -> Duration {
+        match self {
+            Self::Guest(since) => since.elapsed(),
+            Self::Call(since) | Self::Returned(since) => time_ran().saturating_sub(since),
         }
     }
+}
+
+/// Takes the time that no sample stands for yet, if that is enough for one.
+fn take_sample(unsampled: &mut Duration) -> Option<Duration> {
+    (*unsampled >= SAMPLE_PERIOD).then(|| std::mem::take(unsampled))
 }
 
 /// The frames' names from the root on, separated by semicolons.

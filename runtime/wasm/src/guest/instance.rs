@@ -10,7 +10,7 @@ use super::files::CoreFiles;
 use super::program::CommandPre;
 use super::{CoreGuest, Guest, HostState};
 use crate::account::{Accounted, InstanceAccount, enforce};
-use crate::container::profile::Sampler;
+use crate::container::profile::{Sampler, Subject};
 use crate::container::{Container, Launch};
 use crate::stdio::Stdio;
 
@@ -23,6 +23,7 @@ pub(crate) struct InstanceContext<'a> {
     /// Its WASI context, without environment and directories: a component gets those when it asks for them.
     wasi: WasiCtxBuilder,
     pub streams: Stdio,
+    pub subject: Subject,
 }
 
 impl<'a> InstanceContext<'a> {
@@ -38,7 +39,7 @@ impl<'a> InstanceContext<'a> {
         wasi.args(launch.arguments())
             .max_random_size(wasmtime_wasi::random::DEFAULT_MAX_SIZE.min(largest_copy))
             .initial_cwd(launch.working_dir());
-        Self { container, host, launch, account, wasi, streams }
+        Self { container, host, launch, account, wasi, streams, subject: Subject::Program }
     }
 
     /// The store of a component.
@@ -55,7 +56,7 @@ impl<'a> InstanceContext<'a> {
             self.launch.clone(),
             self.account,
         );
-        limited_store(engine, guest, self.container)
+        limited_store(engine, guest, self.container, self.subject)
     }
 }
 
@@ -76,11 +77,12 @@ fn limited_store<T: Accounted>(
     engine: &wasmtime::Engine,
     guest: T,
     container: &Arc<Container>,
+    subject: Subject,
 ) -> wasmtime::Result<Store<T>> {
     let mut store = Store::new(engine, guest);
     // Fuel only makes the guest yield; it must never run out.
     let fuel = u64::MAX;
-    let mut sampler = Sampler::new(container, fuel);
+    let mut sampler = Sampler::new(container, subject, fuel);
     store.set_fuel(fuel)?;
     store.fuel_async_yield_interval(Some(sampler.yield_interval()))?;
     enforce(&mut store, move |store, hook| sampler.observe(store, hook));
@@ -94,7 +96,7 @@ async fn core(
     let files = CoreFiles::new(start.launch, start.streams).await?;
     let wasi = start.wasi.envs(&start.launch.visible_environment()).build_p1();
     let guest = CoreGuest { wasi, files, account: start.account };
-    let mut store = limited_store(pre.module().engine(), guest, start.container)?;
+    let mut store = limited_store(pre.module().engine(), guest, start.container, start.subject)?;
     let instance = pre.instantiate_async(&mut store).await?;
     store.data_mut().account.started();
     let main = instance.get_typed_func::<(), ()>(&mut store, "_start")?;

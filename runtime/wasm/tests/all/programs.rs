@@ -181,9 +181,43 @@ async fn a_profile_shows_the_work_between_frequent_host_calls() {
     let module = command(functions, "(loop (call $compute) (call $call_host) (br 0))");
     let id = node.pod("127.42.61.61").await.start(container(&node.image(Flavor::CoreP1, &module))).await;
     let (_, profile, _) = exec::run(&node, &id, "sampan-profile 1").await;
-    let time_in = |function: &str| -> u64 {
-        let lines = profile.lines().filter(|line| line.contains(function));
-        lines.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).sum()
-    };
-    assert!(time_in("compute") > 4 * time_in("call_host"), "{profile}");
+    assert!(time_in(&profile, "compute") > 4 * time_in(&profile, "call_host"), "{profile}");
+    assert!(time_in(&profile, "call_host;[host]") > 0, "{profile}");
+}
+
+/// The microseconds of a profile's stacks that end like this.
+fn time_in(profile: &str, end: &str) -> u64 {
+    let samples = profile.lines().map(|line| line.rsplit_once(' ').unwrap());
+    samples.filter(|(stack, _)| stack.ends_with(end)).map(|(_, time)| time.parse::<u64>().unwrap()).sum()
+}
+
+#[tokio::test]
+async fn a_profile_leaves_out_the_wait_in_a_host_call() {
+    let node = Node::new();
+    let functions = r#"(import "wasi_snapshot_preview1" "poll_oneoff" (func $poll (param i32 i32 i32 i32) (result i32)))
+        (func $sleep (i32.store (i32.const 16) (i32.const 1)) (i64.store (i32.const 24) (i64.const 200000000))
+          (drop (call $poll (i32.const 0) (i32.const 64) (i32.const 1) (i32.const 128))))"#;
+    let module = command(functions, "(loop (call $sleep) (br 0))");
+    let id = node.pod("127.42.61.62").await.start(container(&node.image(Flavor::CoreP1, &module))).await;
+    let (_, profile, error) = exec::run(&node, &id, "sampan-profile 2").await;
+    assert!(!profile.is_empty() || error.contains("did not run"), "{error}");
+    assert!(time_in(&profile, "") < 1_000_000, "{profile}");
+}
+
+#[tokio::test]
+async fn a_profile_counts_sqlite_as_the_hosts_work_for_its_caller() {
+    let counting = "sql default WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n";
+    let short = format!("{counting} LIMIT 50000) SELECT count(*) FROM n");
+    let endless = format!("{counting}) SELECT count(*) FROM n");
+    let mut guest = super::interfaces::Guest::new();
+    // A query that outlasts the recording has no stack.
+    for (queries, end) in
+        [(vec![short.as_str(); 2000], ";[host]"), (vec!["sql default SELECT 1", &endless], "[host]")]
+    {
+        let id = guest.start(&queries).await;
+        guest.node.logs(&id, |line| line.contains("Integer")).await;
+        let (_, profile, _) = exec::run(&guest.node, &id, "sampan-profile 2").await;
+        assert!(time_in(&profile, end) > time_in(&profile, "") / 2, "{profile}");
+        guest.node.runtime.stop_container(&id, std::time::Duration::ZERO).await.unwrap();
+    }
 }

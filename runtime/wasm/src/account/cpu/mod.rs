@@ -22,8 +22,8 @@ use sampan_cri::{ContainerResources, CpuThrottling};
 use self::queue::GroupId;
 pub(crate) use self::queue::Priority;
 pub(super) use self::scheduler::Scheduler;
-pub(super) use self::task::{CpuTask, outside_of_turns};
-pub(crate) use self::task::{time_waited, timeout_without_waits, yield_if_due};
+pub(super) use self::task::{CpuTask, add_time_ran, outside_of_turns};
+pub(crate) use self::task::{time_ran, time_waited, timeout_without_waits, yield_if_due};
 
 thread_local! {
     /// The account that is charged for what this thread does now.

@@ -22,6 +22,8 @@ struct Turn {
     ends: Instant,
     /// How long its task has waited for the CPU before this turn, in total.
     waited: Duration,
+    /// How long it has run outside of this turn, in total.
+    ran: Duration,
 }
 
 /// Clears [`TURN`] when it is dropped, also after a panic.
@@ -41,12 +43,19 @@ pub(in crate::account) struct CpuTask {
     /// The turn that it has or waits for, and when it has asked for it.
     ticket: Option<(Ticket, Instant)>,
     waited: Duration,
+    ran: Duration,
 }
 
 impl CpuTask {
     pub(in crate::account) fn new(account: &Arc<CpuAccount>, priority: Priority) -> Self {
         let urgent_time = if priority == Priority::Urgent { URGENT_TIME } else { 0 };
-        Self { account: account.clone(), urgent_time, ticket: None, waited: Duration::ZERO }
+        Self {
+            account: account.clone(),
+            urgent_time,
+            ticket: None,
+            waited: Duration::ZERO,
+            ran: Duration::ZERO,
+        }
     }
 
     /// Calls `poll` if it is the task's turn, with the end of that turn. Within another task's turn, it is a part of that.
@@ -64,10 +73,12 @@ impl CpuTask {
         let stopwatch = Stopwatch::start();
         let ends = stopwatch.started + Duration::from_nanos(TIME_SLICE);
         let polled = {
-            TURN.set(Some(Turn { stopwatch, ends, waited: self.waited }));
+            TURN.set(Some(Turn { stopwatch, ends, waited: self.waited, ran: self.ran }));
             let _turn = TurnGuard;
             let _current = self.account.enter();
-            poll(cx, ends)
+            let polled = poll(cx, ends);
+            self.ran = current_turn().map_or(self.ran, |turn| turn.ran);
+            polled
         };
         self.end_turn(&stopwatch, polled.is_pending().then_some(cx.waker()));
         polled
@@ -107,6 +118,7 @@ impl CpuTask {
         let CpuAccount { id, scheduler, .. } = &*self.account;
         let (used, instant) = stopwatch.stop();
         let length = instant.duration_since(stopwatch.started);
+        self.ran += length;
         // For the rest of the turn, the kernel has given the core to others.
         self.waited += length.saturating_sub(Duration::from_nanos(used));
         self.urgent_time = self.urgent_time.saturating_sub(used);
@@ -150,11 +162,16 @@ impl Drop for CpuTask {
     }
 }
 
-/// Lets `work` run for a time slice on a thread that is not the queue's, and gives it the end of that. Its task has `waited` so far.
-pub(in crate::account) fn outside_of_turns<T>(waited: Duration, work: impl FnOnce(Instant) -> T) -> T {
+/// Lets `work` run for a time slice on a thread that is not the queue's, and gives it the end of that. Its task has `waited`
+/// and `ran` so far.
+pub(in crate::account) fn outside_of_turns<T>(
+    waited: Duration,
+    ran: Duration,
+    work: impl FnOnce(Instant) -> T,
+) -> T {
     let stopwatch = Stopwatch::start();
     let ends = stopwatch.started + Duration::from_nanos(TIME_SLICE);
-    TURN.set(Some(Turn { stopwatch, ends, waited }));
+    TURN.set(Some(Turn { stopwatch, ends, waited, ran }));
     let _turn = TurnGuard;
     work(ends)
 }
@@ -180,6 +197,17 @@ pub(crate) fn time_waited() -> Duration {
     }
     // The kernel may have held the thread back in this very turn.
     turn.waited + turn.stopwatch.time_off_cpu()
+}
+
+/// How long the calling task has run so far. This clock stands still while the task waits, for the CPU or for anything else.
+pub(crate) fn time_ran() -> Duration {
+    current_turn().map_or(Duration::ZERO, |turn| turn.ran + turn.stopwatch.started.elapsed())
+}
+
+/// Adds the time for which the calling task has run [outside of its turns](outside_of_turns).
+#[inline(never)]
+pub(in crate::account) fn add_time_ran(time: Duration) {
+    TURN.set(TURN.get().map(|turn| Turn { ran: turn.ran + time, ..turn }));
 }
 
 /// A timeout that does not count the time for which the calling task waits for the CPU.
@@ -216,7 +244,12 @@ mod tests {
         for (end, yields) in
             [(Some(now), true), (Some(now + Duration::from_secs(3600)), false), (None, false)]
         {
-            TURN.set(end.map(|ends| Turn { stopwatch: Stopwatch::start(), ends, waited: Duration::ZERO }));
+            TURN.set(end.map(|ends| Turn {
+                stopwatch: Stopwatch::start(),
+                ends,
+                waited: Duration::ZERO,
+                ran: Duration::ZERO,
+            }));
             assert_eq!(yield_if_due().now_or_never().is_none(), yields);
         }
     }

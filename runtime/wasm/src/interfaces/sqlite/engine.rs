@@ -13,6 +13,7 @@ use super::protocol::{End, Request, Response, Turn};
 use super::rows::Rows;
 use crate::account::InstanceAccount;
 use crate::container::Container;
+use crate::container::profile::Subject;
 use crate::guest::HostState;
 use crate::guest::instance::{self, InstanceContext};
 use crate::stdio::output::PipeStream;
@@ -39,8 +40,9 @@ impl Engine {
         let guest = Box::pin(async move {
             let Some(pre) = program.command() else { wasmtime::bail!("SQLite's module is not a command") };
             let account = InstanceAccount::command(&container.account, launch.descriptors())?;
-            instance::execute(pre, InstanceContext::new(&container, Some(host), &launch, account, streams))
-                .await
+            let mut start = InstanceContext::new(&container, Some(host), &launch, account, streams);
+            start.subject = Subject::Helper;
+            instance::execute(pre, start).await
         });
         Ok(Self { guest, requests, responses, has_failed: false })
     }
