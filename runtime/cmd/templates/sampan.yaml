@@ -3,4 +3,5 @@ images:
   - name: {name}
     build: sh build.sh
     module: {module}
+# {layer}
 manifests: [app.yaml]

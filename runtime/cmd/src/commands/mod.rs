@@ -44,6 +44,8 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, CommandError> {
         Command::Cluster(_) => Err(DEVELOPMENT.refusal("sampan cluster")),
         Command::New(args) if const { DEVELOPMENT.is_built } => new::run(&args),
         Command::New(_) => Err(DEVELOPMENT.refusal("sampan new")),
+        Command::Sdk(args) if const { DEVELOPMENT.is_built } => new::sdk(&args),
+        Command::Sdk(_) => Err(DEVELOPMENT.refusal("sampan sdk")),
         Command::Server(args) if const { CONTROL_PLANE.is_built } => {
             server::run(&Settings::server(args)?, Supervisor::System, None)
         }

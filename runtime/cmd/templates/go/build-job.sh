@@ -8,7 +8,7 @@ if go list -deps | grep -qx "$(go list -m)/internal/abi"; then
   # With HTTP or SQLite the program is a component, whose exit code is 0 or 1. run.go has its entry point.
   go build -buildmode=c-shared -tags component -trimpath -ldflags=-checklinkname=0 -o app.wasm
   # A custom section with the types of the imports and the export, from which sampan makes the component.
-  cat component-type.bin >>app.wasm
+  cat support/component-type.bin >>app.wasm
 else
   go build -trimpath -o app.wasm
 fi

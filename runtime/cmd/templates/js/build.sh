@@ -12,4 +12,4 @@ if ! cksum package*.json | cmp -s - node_modules/.installed; then
 fi
 node --import ./support/build/memory.js --import ./support/build/cache.js \
   node_modules/.bin/jco componentize support/entry.js \
-  --bundle --bundle-config support/build/bundle.js --wit wit -n app --disable fetch-event -o app.wasm
+  --bundle --bundle-config support/build/bundle.js --wit support/wit -n app --disable fetch-event -o app.wasm

@@ -40,7 +40,7 @@ pub use dashboard::{DashboardArgs, DashboardCommand, DashboardRole};
 pub use diagnosis::{OtlpArgs, SupportBundleArgs};
 pub use install::{FactoryResetArgs, InstallArgs, ServiceRole, UninstallArgs};
 pub use kubectl::{ConnectionArgs, KubectlArgs};
-pub use new::{Language, NewArgs, Template};
+pub use new::{Language, NewArgs, SdkArgs, Template};
 pub use oidc::OidcArgs;
 pub use pods::{LogStorageArg, PodArgs};
 pub use registry::RegistryArgs;
@@ -76,6 +76,8 @@ pub enum Command {
     Cluster(ClustersArgs),
     /// Create a small project that `sampan dev` builds and runs.
     New(NewArgs),
+    /// Write a project's support code into `support/` of the current directory, as its `build.sh` does.
+    Sdk(SdkArgs),
     /// Run a server: the control plane and, unless disabled, this machine's node.
     Server(ServerArgs),
     /// Run this machine as a node of a cluster whose servers are elsewhere.

@@ -1,4 +1,4 @@
-//! `sampan new`.
+//! `sampan new` and `sampan sdk`.
 
 use std::path::PathBuf;
 
@@ -34,6 +34,17 @@ pub struct NewArgs {
     pub folder: PathBuf,
     /// The programming language
     #[arg(short, long, value_enum, default_value = "rust")]
+    pub lang: Language,
+    /// The kind of program. The default is `http`, and in C a command that keeps running
+    #[arg(short, long, value_enum)]
+    pub template: Option<Template>,
+}
+
+/// `sampan sdk`.
+#[derive(Args, Debug, Clone)]
+pub struct SdkArgs {
+    /// The project's programming language
+    #[arg(value_enum)]
     pub lang: Language,
     /// The kind of program. The default is `http`, and in C a command that keeps running
     #[arg(short, long, value_enum)]

@@ -11,6 +11,8 @@ use sampan_base::error::{CommandError, WithContext};
 const GUARD: &str = "read -r line || { trap '' TERM; kill -s TERM 0; sleep 1; kill -s KILL 0; }";
 /// Outside the terminal's own process group, a prompt for a password would stop the build for good. This makes it fail.
 const WITHOUT_TERMINAL: &str = r#"trap '' TTIN TTOU; exec sh -c "$1""#;
+/// The variable with the path of this program, from which a build gets its support code.
+const PROGRAM_VARIABLE: &str = "SAMPAN";
 
 /// Runs the command that builds an image or a component, with its output on the terminal.
 pub(super) fn run_build(kind: &str, name: &str, command: &str, directory: &Path) -> Result<(), CommandError> {
@@ -27,6 +29,7 @@ fn run_guarded(command: &str, directory: &Path) -> io::Result<ExitStatus> {
 
     let mut build = Command::new("sh");
     build.args(["-c", WITHOUT_TERMINAL, "sh", command]).process_group(guard.id().cast_signed());
+    build.envs(std::env::current_exe().map(|program| (PROGRAM_VARIABLE, program)));
     let status = build.current_dir(directory).stdin(Stdio::null()).status();
 
     // A compiler's daemon may stay for the next build. The write fails if the build has ended its own group.

@@ -1,12 +1,16 @@
-//! `sampan new NAME`: a small project that `sampan dev` builds and runs. The files are in `templates/`.
+//! `sampan new NAME`: a small project that `sampan dev` builds and runs, and `sampan sdk LANG`: its support code. The files
+//! are in `templates/`.
 
+mod support;
 mod templates;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use sampan_base::error::{CommandError, WithContext};
-use sampan_config::args::{NewArgs, Template};
+use sampan_config::args::{NewArgs, SdkArgs, Template};
+
+use self::templates::SUPPORT;
 
 pub(super) fn run(args: &NewArgs) -> Result<ExitCode, CommandError> {
     let folder = &args.folder;
@@ -18,10 +22,12 @@ pub(super) fn run(args: &NewArgs) -> Result<ExitCode, CommandError> {
         return Err(CommandError::new(format!("{} already exists", folder.display())));
     }
     for (file, content) in templates::files(name, args.lang, args.template) {
-        let path = folder.join(file);
-        write(&path, &content).with_context(|| format!("{} cannot be written", path.display()))?;
+        if !file.starts_with(SUPPORT) {
+            write(&folder.join(file), &content)?;
+        }
     }
-    let needs = templates::needs(args.lang);
+    support::update(&folder.join(SUPPORT), &templates::support(args.lang, args.template))?;
+    let needs = templates::needs(args.lang, args.template);
     let broker = match args.template {
         Some(Template::Messages) => " It expects an MQTT broker on this machine: see README.md.",
         _ => "",
@@ -34,15 +40,22 @@ pub(super) fn run(args: &NewArgs) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn write(path: &Path, content: &[u8]) -> std::io::Result<()> {
-    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    std::fs::write(path, content)
+/// Writes the support code into the current directory.
+pub(super) fn sdk(args: &SdkArgs) -> Result<ExitCode, CommandError> {
+    support::update(Path::new(SUPPORT), &templates::support(args.lang, args.template))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn write(path: &Path, content: &[u8]) -> Result<(), CommandError> {
+    std::fs::create_dir_all(sampan_util::file::parent(path))
+        .and_then(|()| std::fs::write(path, content))
+        .with_context(|| format!("{} cannot be written", path.display()))
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::ValueEnum as _;
-    use sampan_config::args::Language;
+    use clap::{Parser as _, ValueEnum as _};
+    use sampan_config::args::{Cli, Command, Language};
     use sampan_dev::sources::Sources;
     use serde_json::Value;
 
@@ -51,9 +64,12 @@ mod tests {
     /// The kinds of the objects that `sampan dev` reads from a project, after checking them against the API's schema.
     fn kinds(folder: &Path) -> Vec<String> {
         let project = std::fs::read_to_string(folder.join("sampan.yaml")).unwrap();
-        let value = |key: &str| project.lines().find_map(|line| line.trim().strip_prefix(key)).unwrap();
+        let value = |key: &str| project.lines().find_map(|line| line.trim().strip_prefix(key));
         // A script that needs no toolchain takes the place of the project's own.
-        write(&folder.join(value("module: ")), b"module").unwrap();
+        write(&folder.join(value("module: ").unwrap()), b"module").unwrap();
+        if let Some(files) = value("files: ") {
+            std::fs::create_dir_all(folder.join(files)).unwrap();
+        }
         assert!(folder.join("build.sh").is_file());
         std::fs::write(folder.join("build.sh"), "").unwrap();
         let sources = Sources::new(vec![folder.to_owned()], false, Vec::new()).unwrap();
@@ -74,23 +90,27 @@ mod tests {
     }
 
     /// Checks that no placeholder is left, and that the headers, types and WIT packages that the files name are there.
-    fn assert_complete(files: &[(&str, Vec<u8>)]) {
+    fn assert_complete(files: &templates::Files) {
         let texts: Vec<_> =
             files.iter().map(|(path, content)| (*path, String::from_utf8_lossy(content))).collect();
         for (path, text) in &texts {
-            for placeholder in ["needs", "usage", "growing", "module", "dependencies", "world", "reuse"] {
+            // The support code has format strings of its own.
+            let common =
+                "name needs usage growing module layer ignored reuse mounts lang template dependencies";
+            let placeholders = if path.starts_with(SUPPORT) { "world model" } else { common };
+            for placeholder in placeholders.split(' ') {
                 assert!(!text.contains(&format!("{{{placeholder}}}")), "{path}: {placeholder}");
             }
-            assert!(!text.contains("{name}"), "{path}");
             for line in text.lines().map(str::trim) {
                 if let Some(named) = line.strip_prefix("#include \"").or_else(|| line.strip_prefix("cat ")) {
                     let named = named.split(['"', ' ']).next().unwrap();
                     let beside = Path::new(path).with_file_name(named);
-                    let is_there = texts.iter().any(|(other, _)| Path::new(other) == beside);
+                    let is_there =
+                        texts.iter().any(|(other, _)| Path::new(other) == beside || *other == named);
                     assert!(is_there || named.starts_with('>'), "{path}: {line}");
                 }
                 let interface = line.strip_prefix("import ").or_else(|| line.strip_prefix("export "));
-                if let Some(interface) = interface.filter(|_| *path == "wit/world.wit") {
+                if let Some(interface) = interface.filter(|_| path.ends_with("/world.wit")) {
                     let (package, version) =
                         (interface.split_once('/').unwrap().0, interface.split_once('@').unwrap().1);
                     let declaration = format!("package {package}@{version}");
@@ -124,6 +144,25 @@ mod tests {
         }
         let wrong = NewArgs { folder: parent.path().join("My App"), lang: Language::C, template: None };
         assert!(run(&wrong).is_err());
+    }
+
+    #[test]
+    fn a_build_asks_for_the_support_code_that_its_project_began_with() {
+        for &lang in Language::value_variants() {
+            for template in Template::value_variants().iter().copied().map(Some).chain([None]) {
+                let files = templates::files("my-app", lang, template);
+                let script = String::from_utf8_lossy(&files["build.sh"]);
+                let call = script.lines().find_map(|line| line.split_once("}\" sdk ")).unwrap().1;
+                let words = ["sampan", "sdk"].into_iter().chain(call.split(' '));
+                let Command::Sdk(args) = Cli::try_parse_from(words).unwrap().command else {
+                    panic!("{call}")
+                };
+                assert!(
+                    templates::support(args.lang, args.template) == templates::support(lang, template),
+                    "{call}"
+                );
+            }
+        }
     }
 
     #[test]

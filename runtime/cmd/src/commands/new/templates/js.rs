@@ -2,7 +2,7 @@
 
 use sampan_config::args::Template;
 
-use super::{COMMAND_INTERFACE, Code, HTTP_INTERFACES, INTERFACES, MESSAGING_INTERFACE};
+use super::{COMMAND_INTERFACE, Code, HTTP_INTERFACES, INTERFACES, MESSAGING_INTERFACE, WORLD};
 
 /// The last items of a world, after the imports that `support/process.js` needs.
 macro_rules! world {
@@ -18,7 +18,7 @@ macro_rules! world {
 pub(super) fn code(template: Template) -> Code {
     let mut code = Code {
         files: vec![
-            ("build.sh", text!("js/build.sh")),
+            ("support/build.sh", text!("js/build.sh")),
             ("package.json", text!("js/package.json")),
             ("support/application.js", text!("js/support/application.js")),
             ("support/build/bundle.js", text!("js/support/build/bundle.js")),
@@ -36,9 +36,10 @@ pub(super) fn code(template: Template) -> Code {
             ("support/web/globals.js", text!("js/support/web/globals.js")),
             ("support/web/messages.js", text!("js/support/web/messages.js")),
             ("support/web/streams.js", text!("js/support/web/streams.js")),
-            ("wit/deps/process.wit", text!("js/process.wit")),
+            ("support/wit/deps/process.wit", text!("js/process.wit")),
         ],
         module: "app.wasm",
+        needs: "It requires Node.js 26 or later, with npm.",
         growing: text!("readme/js.md"),
         ..Code::default()
     };
@@ -52,7 +53,7 @@ pub(super) fn code(template: Template) -> Code {
                 ("support/server.js", text!("js/support/server.js")),
             ]);
             code.files.extend(HTTP_INTERFACES);
-            code.world = world!("export wasi:http/incoming-handler@0.2.10");
+            code.values.push((WORLD, world!("export wasi:http/incoming-handler@0.2.10")));
         }
         Template::Messages => {
             code.files.extend([
@@ -60,10 +61,13 @@ pub(super) fn code(template: Template) -> Code {
                 ("support/entry.js", text!("js/support/entry-messages.js")),
                 MESSAGING_INTERFACE,
             ]);
-            code.world = world!(
-                "import wasmcloud:messaging/consumer@0.2.0",
-                "export wasmcloud:messaging/handler@0.2.0"
-            );
+            code.values.push((
+                WORLD,
+                world!(
+                    "import wasmcloud:messaging/consumer@0.2.0",
+                    "export wasmcloud:messaging/handler@0.2.0"
+                ),
+            ));
         }
         Template::Job => {
             code.files.extend([
@@ -71,8 +75,10 @@ pub(super) fn code(template: Template) -> Code {
                 ("support/entry.js", text!("js/support/entry-job.js")),
                 COMMAND_INTERFACE,
             ]);
-            code.world = world!("export wasi:cli/run@0.2.0");
+            code.values.push((WORLD, world!("export wasi:cli/run@0.2.0")));
         }
     }
+    // A world must name exactly the version of WASI that the engine has.
+    code.values.push(("@0.2.12", "@0.2.10"));
     code
 }

@@ -4,7 +4,7 @@ use sampan_config::args::Template;
 
 use super::{
     COMMAND_INTERFACE, Code, HTTP_INTERFACES, HTTP_WORLD, INTERFACES, JOB_WORLD, MESSAGES_WORLD,
-    MESSAGING_INTERFACE,
+    MESSAGING_INTERFACE, WORLD,
 };
 
 /// The mount of the directory in which Flask keeps an application's database.
@@ -14,7 +14,7 @@ const INSTANCE_FOLDER: &str =
 pub(super) fn code(template: Template) -> Code {
     let mut code = Code {
         files: vec![
-            ("build.sh", text!("python/build.sh")),
+            ("support/build.sh", text!("python/build.sh")),
             ("requirements.txt", text!("python/requirements.txt")),
             ("support/__init__.py", text!("python/support/__init__.py.txt")),
             ("support/bodies.py", text!("python/support/bodies.py.txt")),
@@ -33,6 +33,9 @@ pub(super) fn code(template: Template) -> Code {
             ("support/unsupported.py", text!("python/support/unsupported.py.txt")),
         ],
         module: "app.wasm",
+        // Python has no client of its own for HTTPS.
+        values: vec![(WORLD, "  import wasi:http/outgoing-handler@0.2.12;\n{world}\n")],
+        needs: "It requires Python 3.10 or later.",
         growing: text!("readme/python.md"),
         ..Code::default()
     };
@@ -44,17 +47,17 @@ pub(super) fn code(template: Template) -> Code {
                 ("app.py", text!("python/http.py.txt")),
                 ("support/wsgi.py", text!("python/support/wsgi.py.txt")),
             ]);
-            code.world = HTTP_WORLD;
+            code.values.push((WORLD, HTTP_WORLD));
             code.mounts = INSTANCE_FOLDER;
             code.reuse = text!("reuse.txt");
         }
         Template::Messages => {
             code.files.extend([("app.py", text!("python/messages.py.txt")), MESSAGING_INTERFACE]);
-            code.world = MESSAGES_WORLD;
+            code.values.push((WORLD, MESSAGES_WORLD));
         }
         Template::Job => {
             code.files.extend([("app.py", text!("python/job.py.txt")), COMMAND_INTERFACE]);
-            code.world = JOB_WORLD;
+            code.values.push((WORLD, JOB_WORLD));
         }
     }
     code
