@@ -11,7 +11,9 @@ use crate::{BundleError, FormatError, PrivateKey, PublicKey, Version};
 /// The format that every version of sampan reads. Readers ignore the fields and files that they do not know.
 const FIRST_FORMAT: u32 = 1;
 /// The format of bundles that a reader of the first format would apply wrongly: with Linux images or variables.
-const LATEST_FORMAT: u32 = 2;
+const SECOND_FORMAT: u32 = 2;
+/// The format of bundles with an image that refers to the built-in engine, which earlier readers take for damaged.
+const LATEST_FORMAT: u32 = 3;
 pub(crate) const LIST: &str = "bundle.json";
 pub(crate) const SIGNATURE: &str = "signature";
 /// The largest size, in bytes, of `bundle.json`, which is read before its signature is verified.
@@ -43,6 +45,9 @@ pub struct Contents {
     /// The IDs of these images. Old bundles have them only in their library.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub image_ids: BTreeMap<String, Digest>,
+    /// Whether one of these images refers to the built-in engine.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_engine: bool,
     /// Its Linux images.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub linux_images: Vec<LinuxImage>,
@@ -180,7 +185,13 @@ impl Signed {
     /// Signs a table, in the earliest format that can hold it.
     pub(crate) fn sign(mut contents: Contents, key: &PrivateKey) -> Result<Self, BundleError> {
         let is_plain = contents.linux_images.is_empty() && contents.substitution != Substitution::Always;
-        contents.format = if is_plain { FIRST_FORMAT } else { LATEST_FORMAT };
+        contents.format = if contents.uses_engine {
+            LATEST_FORMAT
+        } else if is_plain {
+            FIRST_FORMAT
+        } else {
+            SECOND_FORMAT
+        };
         let list = serde_json::to_vec(&contents).map_err(std::io::Error::from)?;
         if list.len() as u64 > LONGEST_LIST {
             return Err(BundleError::Format(FormatError::TooManyFiles));
@@ -224,7 +235,7 @@ mod tests {
         assert_eq!((old.version.as_ref(), old.substitution, old.size()), (None, Substitution::Never, 2));
         let new = Contents::new("shop", "0".parse().ok());
         assert!(old.is_older_than(&new) && !new.is_older_than(&old) && !old.is_older_than(&old));
-        assert!(Contents::parse(br#"{"version":3}"#).unwrap_err().to_string().contains("version 3"));
+        assert!(Contents::parse(br#"{"version":4}"#).unwrap_err().to_string().contains("version 4"));
     }
 
     #[test]
@@ -241,8 +252,13 @@ mod tests {
     #[test]
     fn only_a_bundle_that_needs_it_has_the_later_format() {
         let key = PrivateKey::parse(&crate::generate().unwrap().0).unwrap();
-        for (substitution, format) in [(Substitution::IfConfigured, 1), (Substitution::Always, 2)] {
-            let contents = Contents { substitution, ..Contents::new("shop", "1.2".parse().ok()) };
+        for (substitution, uses_engine, format) in [
+            (Substitution::IfConfigured, false, 1),
+            (Substitution::Always, false, 2),
+            (Substitution::Never, true, 3),
+        ] {
+            let contents =
+                Contents { substitution, uses_engine, ..Contents::new("shop", "1.2".parse().ok()) };
             let list = Signed::sign(contents, &key).unwrap().list;
             assert_eq!(serde_json::from_slice::<serde_json::Value>(&list).unwrap()["version"], format);
         }

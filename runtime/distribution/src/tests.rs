@@ -233,6 +233,29 @@ async fn new_versions_travel_as_differences_under_the_same_and_another_tag() {
 }
 
 #[tokio::test]
+async fn only_the_files_travel_if_the_module_is_the_same_or_the_engine() {
+    let (server, node) = (Machine::new(), Machine::new());
+    let link = server.serve(Compiler::InProcess, None);
+    let files = tempfile::tempdir().unwrap();
+    let own = server.write("a.wasm", &module(1));
+    let engine = PathBuf::from(sampan_images::ENGINE);
+    for (version, file, bytes) in
+        [(1, &engine, 1..9000), (2, &own, SIZE..SIZE + 9000), (3, &own, 1..9000), (4, &engine, 1..9000)]
+    {
+        fs::write(files.path().join("main.js"), version.to_string()).unwrap();
+        let source = sampan_images::ImageSource { file: file.clone(), files: Some(files.path().to_owned()) };
+        let name = format!("app:v{version}");
+        let sent = server.images.programs.import_from(&name, &source).unwrap();
+        assert_eq!(node.program(&link, &name).await, Some(source.id().unwrap()));
+        let traffic = link.traffic();
+        assert!(bytes.contains(&traffic), "{version}: {traffic}");
+        let held = node.images.programs.find(&name).unwrap().unwrap();
+        node.images.programs.check(&held).unwrap();
+        assert_eq!((held.module.digest, held.config.env), (sent.module.digest, sent.config.env));
+    }
+}
+
+#[tokio::test]
 async fn a_download_continues_after_a_cut_and_after_a_restart() {
     let (server, node) = (Machine::new(), Machine::new());
     let (link, id) = (server.serve(Compiler::InProcess, None), server.import("app", &module(1)));

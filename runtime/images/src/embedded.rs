@@ -6,6 +6,12 @@ use crate::{Digest, Flavor, ImageConfig, ModuleBytes, ModuleSource, Reference};
 
 /// The toolbox's image: one module with all its programs, chosen by the base name of argument 0.
 pub const TOOLBOX: &str = "docker.io/sampan/toolbox:latest";
+/// The built-in image that other images may name as their module.
+pub const ENGINE: &str = "sampan/js";
+const ENGINE_IMAGE: &str = "docker.io/sampan/js:latest";
+pub(crate) const ENGINE_FLAVOR: Flavor = Flavor::CommandP2;
+/// Why a build lacks a built-in image.
+pub(crate) const LEFT_OUT: &str = "this sampan was built without the Cargo feature `gateway`";
 
 /// A built-in image.
 pub(crate) struct Embedded {
@@ -40,7 +46,7 @@ static MODULES: [(&str, &[&str], Flavor, &[u8]); 8] = [
     ("docker.io/sampan/hello-http:latest", &["hello-http"], Flavor::HttpP2, module!("hello-http")),
     (TOOLBOX, &[], Flavor::CommandP2, module!("toolbox")),
     ("docker.io/sampan/forward:latest", &["forward"], Flavor::CommandP2, gateway_module!("forward")),
-    ("docker.io/sampan/js:latest", &["js"], Flavor::CommandP2, gateway_module!("js")),
+    (ENGINE_IMAGE, &["js"], ENGINE_FLAVOR, gateway_module!("js")),
     ("docker.io/sampan/modbus:latest", &["modbus"], Flavor::CommandP2, gateway_module!("modbus")),
     ("docker.io/sampan/mqtt:latest", &["mqtt"], Flavor::CommandP2, gateway_module!("mqtt")),
     ("docker.io/sampan/opcua:latest", &["opcua"], Flavor::CommandP2, gateway_module!("opcua")),
@@ -79,6 +85,17 @@ pub fn sqlite_module() -> Option<ModuleSource> {
 /// All built-in images.
 pub(crate) fn all() -> &'static [Embedded] {
     &IMAGES
+}
+
+/// The engine, unless this build lacks it.
+pub(crate) fn engine() -> Option<&'static Embedded> {
+    all().iter().find(|image| image.name == ENGINE_IMAGE)
+}
+
+/// What an index has in place of the digest of the engine's module, which differs between versions of sampan. It is the
+/// digest of a name, so no module has it.
+pub(crate) fn engine_reference() -> Digest {
+    Digest::of(ENGINE_IMAGE.as_bytes())
 }
 
 /// Whether this build lacks a built-in image of this name. No registry is asked for it: the name there is not ours.

@@ -7,7 +7,7 @@ use sampan_cri::ImageError;
 use sampan_resources::Refusal;
 
 use super::ReferenceError;
-use crate::Unrunnable;
+use crate::{Unrunnable, embedded};
 
 /// Why an operation on the library failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +26,9 @@ pub enum LibraryError {
     /// The name belongs to a built-in image.
     #[error("{0} is built into sampan: it can be neither replaced nor removed")]
     BuiltIn(String),
+    /// The image refers to the built-in engine, which this build lacks.
+    #[error("it is {}, and {}", embedded::ENGINE, embedded::LEFT_OUT)]
+    NoEngine,
     /// An image was imported under a digest instead of a name.
     #[error("{0:?} names a digest; an import needs a name and a tag")]
     DigestGiven(String),

@@ -37,7 +37,7 @@ impl Origin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record<T = Program> {
     /// Its ID: the digest of its manifest; without a manifest, the digest of its configuration; for a single file,
-    /// the digest of that file.
+    /// the digest of that file; for a module with a directory of files, a digest of both.
     pub id: Digest,
     /// Its names.
     pub names: BTreeSet<String>,
@@ -71,7 +71,7 @@ pub(crate) struct Program {
 /// A module of an image, with all that it is run with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Component {
-    /// Its module.
+    /// Its module: a blob, or [`crate::embedded::engine_reference`].
     pub module: Digest,
     /// How the module is run.
     pub flavor: Flavor,

@@ -40,10 +40,10 @@ pub use detect::{
 };
 use digest::Hashing;
 pub use digest::{Digest, DigestError};
-pub use embedded::{TOOLBOX, sqlite_module};
+pub use embedded::{ENGINE, TOOLBOX, sqlite_module};
 pub use error::LibraryError;
 pub use exchange::{ImageDescription, ImageKind, Libraries, MissingPart};
-pub use import::{SPIN_TEMPLATE, SPIN_VARIABLE, SpinBuild, SpinImage, SpinManifest};
+pub use import::{ImageSource, SPIN_TEMPLATE, SPIN_VARIABLE, SpinBuild, SpinImage, SpinManifest};
 pub use library::{Library, StoredComponent, StoredImage};
 pub use module::{Flavor, ImageConfig, ModuleBytes, ModuleSource};
 pub use probe::is_for_wasm;

@@ -33,7 +33,7 @@ use sampan_util::file::{AtomicFile, Durability, Mode};
 use super::Reference;
 use super::embedded::{self, Embedded};
 use super::error::{ImportError, LibraryError};
-use super::import::{self, Blob, Descriptor, ImportedComponent, ImportedImage, Upgrade};
+use super::import::{self, Blob, Descriptor, ImageSource, ImportedComponent, ImportedImage, Upgrade};
 use super::index::{Component, HANDLER, Index, Origin, Program, Record};
 use super::index_file::{IndexFile, Lock};
 use super::registry::Destination;
@@ -67,6 +67,18 @@ impl StoredImage {
     /// The modules of all its components.
     pub fn modules(&self) -> impl Iterator<Item = &ModuleSource> {
         std::iter::once(&self.module).chain(self.others.iter().map(|other| &other.module))
+    }
+
+    /// Whether the whole image is a part of this program.
+    #[must_use]
+    pub fn is_built_in(&self) -> bool {
+        matches!(self.module.bytes, ModuleBytes::Embedded(_)) && self.config.files.is_none()
+    }
+
+    /// Whether it has only files, which the built-in engine runs.
+    #[must_use]
+    pub fn uses_engine(&self) -> bool {
+        matches!(self.module.bytes, ModuleBytes::Embedded(_)) && self.config.files.is_some()
     }
 }
 
@@ -186,6 +198,14 @@ impl Library {
     /// # Errors
     /// When the name or the file is invalid, or the image cannot run here; nothing has changed then.
     pub fn import(&self, name: &str, file: &Path) -> Result<StoredImage, LibraryError> {
+        self.import_from(name, &ImageSource::new(file))
+    }
+
+    /// The same for a source that may have a directory of files.
+    ///
+    /// # Errors
+    /// As for [`Self::import`].
+    pub fn import_from(&self, name: &str, source: &ImageSource) -> Result<StoredImage, LibraryError> {
         let reference = parse(name)?;
         if reference.digest().is_some() {
             return Err(LibraryError::DigestGiven(name.to_owned()));
@@ -193,7 +213,7 @@ impl Library {
         if built_in(&reference).is_some() {
             return Err(LibraryError::BuiltIn(reference.to_string()));
         }
-        self.add(&reference, &reference, file, Origin::Imported)
+        self.add(&reference, &reference, source, Origin::Imported)
     }
 
     /// Imports the image that `name` selects in a file, but leaves that name as it is, so that the image can be tried first.
@@ -201,11 +221,15 @@ impl Library {
     ///
     /// # Errors
     /// As for [`Self::import`].
-    pub fn import_on_trial(&self, name: &str, file: &Path) -> Result<(StoredImage, String), LibraryError> {
+    pub fn import_on_trial(
+        &self,
+        name: &str,
+        source: &ImageSource,
+    ) -> Result<(StoredImage, String), LibraryError> {
         let wanted = parse(name)?;
         let provisional =
             format!("sampan.local/import:{:.12}", Digest::of(wanted.to_string().as_bytes()).hex());
-        let image = self.add(&wanted, &parse(&provisional)?, file, Origin::Imported)?;
+        let image = self.add(&wanted, &parse(&provisional)?, source, Origin::Imported)?;
         Ok((image, provisional))
     }
 
@@ -307,13 +331,14 @@ impl Library {
         &self,
         wanted: &Reference,
         reference: &Reference,
-        file: &Path,
+        source: &ImageSource,
         origin: Origin,
     ) -> Result<StoredImage, LibraryError> {
+        let file = &source.file;
         let _lock = self.lock()?;
         let staging = tempfile::tempdir_in(&self.tmp)
             .map_err(LibraryError::io("creating a directory in", &self.tmp))?;
-        let found = import::read(file, wanted, staging.path()).map_err(|fault| fault.of(file))?;
+        let found = import::read(source, wanted, staging.path()).map_err(|fault| fault.of(file))?;
         if let Some(digest) = reference.digest()
             && !found.digests.iter().any(|found| found.to_string() == digest)
         {
@@ -363,17 +388,7 @@ impl Library {
     }
 
     fn stored_image(&self, record: &Record) -> StoredImage {
-        let stored = |component: &Component| StoredComponent {
-            module: ModuleSource {
-                digest: component.module,
-                flavor: component.flavor,
-                bytes: ModuleBytes::File(self.blobs.join(component.module.hex())),
-            },
-            config: ImageConfig {
-                files: component.files.map(|files| self.blobs.join(files.hex())),
-                ..component.config.clone()
-            },
-        };
+        let stored = |component| self.stored_component(component);
         let StoredComponent { module, config } = stored(&record.content.first);
         StoredImage {
             info: record.info(HANDLER),
@@ -382,6 +397,27 @@ impl Library {
             others: record.content.others.iter().map(stored).collect(),
             pulled: record.origin == Origin::Pulled,
         }
+    }
+
+    fn stored_component(&self, component: &Component) -> StoredComponent {
+        let files = component.files.map(|files| self.blob_path(&files));
+        if component.module != embedded::engine_reference() {
+            let bytes = ModuleBytes::File(self.blob_path(&component.module));
+            let module = ModuleSource { digest: component.module, flavor: component.flavor, bytes };
+            return StoredComponent { module, config: ImageConfig { files, ..component.config.clone() } };
+        }
+        // The module and its settings are those of this version of sampan, whichever has made the image.
+        let (module, config) = match embedded::engine() {
+            Some(engine) => (engine.module.clone(), engine.config.clone()),
+            // The image can still be listed and sent to other nodes. `check` refuses to run it.
+            None => {
+                let bytes = ModuleBytes::Embedded(&[]);
+                let module = ModuleSource { digest: component.module, flavor: component.flavor, bytes };
+                (module, ImageConfig::default())
+            }
+        };
+        let read_only_directory = component.config.read_only_directory.clone();
+        StoredComponent { module, config: ImageConfig { files, read_only_directory, ..config } }
     }
 
     /// Waits for the lock, and removes files that an interrupted change left.
@@ -477,7 +513,7 @@ impl Destination for Library {
     }
 
     fn take(&self, image: &Reference, layout: &Path) -> Result<StoredImage, LibraryError> {
-        self.add(image, image, layout, Origin::Pulled)
+        self.add(image, image, &ImageSource::new(layout), Origin::Pulled)
     }
 }
 
@@ -511,7 +547,7 @@ fn built_in(name: &Reference) -> Option<&'static Embedded> {
 
 fn record(found: &ImportedImage, origin: Origin) -> Record {
     let entry = |component: &ImportedComponent| Component {
-        module: component.module.digest,
+        module: component.module.digest(),
         flavor: component.flavor,
         files: component.files.as_ref().map(|files| files.digest),
         config: component.config.clone(),

@@ -41,6 +41,9 @@ pub struct ImageConfig {
     /// The archive with the image's other files on this node, if it has any.
     #[serde(skip)]
     pub files: Option<PathBuf>,
+    /// The directory among those files that containers cannot change, as an absolute path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_only_directory: Option<String>,
     /// Whether the module has the mark that lets an instance serve further requests; see [`crate::allows_reuse`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_reuse: bool,

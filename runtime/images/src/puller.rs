@@ -8,10 +8,7 @@ use sampan_cri::{ImageError, Progress, PullCredentials};
 
 use crate::cluster::{self, Pulled};
 use crate::single_flight::{SingleFlight, Stage};
-use crate::{
-    Cluster, Digest, ImageKind, Library, LibraryError, ModuleBytes, Reference, Registry, StoredImage,
-    embedded,
-};
+use crate::{Cluster, Digest, ImageKind, Library, LibraryError, Reference, Registry, StoredImage, embedded};
 
 /// An image's full name, and the credentials for its registry.
 pub(crate) type PullKey = (String, Vec<PullCredentials>);
@@ -51,7 +48,7 @@ impl Puller {
         let found = found.map_err(|error| error.for_kubelet(reference))?;
         let held = match (found, &self.registry) {
             (Some(held), None) => held,
-            (Some(held), _) if matches!(held.module.bytes, ModuleBytes::Embedded(_)) => held,
+            (Some(held), _) if held.is_built_in() => held,
             (Some(held), Some(_)) if !held.pulled => {
                 match cluster::newer_import(self.cluster.as_deref(), reference, ImageKind::Program).await {
                     Some(id) => find_received(self.library.clone(), id).await?,
@@ -59,7 +56,7 @@ impl Puller {
                 }
             }
             (None, _) if reference.parse().is_ok_and(|name| embedded::is_left_out(&name)) => {
-                let why = "this sampan was built without the Cargo feature `gateway`".to_owned();
+                let why = embedded::LEFT_OUT.to_owned();
                 return Err(ImageError::Pull { name: reference.to_owned(), why });
             }
             (None, None) => {

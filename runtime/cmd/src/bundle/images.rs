@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use sampan_bundle::{COMPILED, CompiledCode, Contents, IMAGES, LINUX, LinuxImage};
 use sampan_cri::ImageError;
-use sampan_images::{Digest, Library, LibraryError, Puller, Registry, StoredImage};
+use sampan_images::{Digest, ImageSource, Library, LibraryError, Puller, Registry, StoredImage};
 use sampan_wasm::artifact::{Compiler, Processor};
 
 use super::print_notice;
@@ -25,7 +25,7 @@ enum Packed {
 
 /// The places from which images are taken, and to which they are copied.
 struct Packer<'a> {
-    given: BTreeMap<String, PathBuf>,
+    given: BTreeMap<String, ImageSource>,
     own: Option<Library>,
     registry: Arc<Registry>,
     /// A library for pulls, so that the bundle's has only imported images and nothing else.
@@ -47,11 +47,11 @@ pub(super) async fn pack_all(
     for option in &args.image {
         let wrong = || CommandError::new(format!("--image {option}: must be NAME=FILE"));
         let (name, file) = option.split_once('=').ok_or_else(wrong)?;
-        given.entry(name.to_owned()).or_insert_with(|| PathBuf::from(file));
+        given.entry(name.to_owned()).or_insert_with(|| ImageSource::new(file));
     }
     let wanted = image_names(content, &given);
     for module in &content.modules {
-        given.entry(module.image.clone()).or_insert_with(|| module.file.clone());
+        given.entry(module.image.clone()).or_insert_with(|| module.source.clone());
     }
     let own = super::own_data_dir(&args.data).map(|path| path.join("images"));
     let scratch = tempfile::tempdir().with_context(cannot)?;
@@ -79,13 +79,17 @@ pub(super) async fn pack_all(
                 contents
                     .image_ids
                     .insert(name.clone(), image.info.id.parse::<Digest>().with_context(cannot)?);
+                contents.uses_engine |= image.uses_engine();
                 contents.images.push(name.clone());
                 image
             }
         };
         for processor in &processors {
-            let compiled = Box::pin(compile(&image, *processor, directory, &mut contents.compiled)).await;
-            compiled.with_context(|| format!("failed to compile {name} for {processor}"))?;
+            let failed = || format!("failed to compile {name} for {processor}");
+            packer.library.check(&image).with_context(failed)?;
+            Box::pin(compile(&image, *processor, directory, &mut contents.compiled))
+                .await
+                .with_context(failed)?;
         }
     }
     Ok(())
@@ -93,7 +97,7 @@ pub(super) async fn pack_all(
 
 /// The names of the images to pack. A name with variables counts with their defaults, and so does every image from
 /// `--image` then, since a site may choose it.
-fn image_names(content: &Content, given: &BTreeMap<String, PathBuf>) -> BTreeSet<String> {
+fn image_names(content: &Content, given: &BTreeMap<String, ImageSource>) -> BTreeSet<String> {
     let (mut named, mut wanted) = (BTreeSet::new(), BTreeSet::new());
     content
         .manifests
@@ -121,19 +125,18 @@ impl Packer<'_> {
     /// Takes an image from its file, the program, this machine's images or its registry. One for both kinds counts as one
     /// for WebAssembly, as on a node.
     async fn pack(&self, name: &str) -> Result<Packed, Failure> {
-        if let Some(file) = self.given.get(name) {
-            let why = match self.library.import(name, file) {
+        if let Some(source) = self.given.get(name) {
+            let why = match self.library.import_from(name, source) {
                 Ok(image) => return Ok(Packed::Wasm(Box::new(image))),
                 Err(LibraryError::Unsupported { why, .. }) => why,
                 Err(error @ LibraryError::DigestGiven(_)) => error.to_string(),
                 Err(error) => return Err(error.into()),
             };
-            let image = LinuxImage::import(name, file, self.platforms, &self.linux).await;
+            let image = LinuxImage::import(name, &source.file, self.platforms, &self.linux).await;
             return Ok(Packed::Linux(image.map_err(|error| unsupported_image(&why, &error))?));
         }
         if let Some(image) = self.library.find(name)? {
-            let is_built_in = matches!(image.module.bytes, sampan_images::ModuleBytes::Embedded(_));
-            return Ok(if is_built_in {
+            return Ok(if image.is_built_in() {
                 Packed::BuiltIn(Box::new(image))
             } else {
                 Packed::Wasm(Box::new(image))
@@ -222,7 +225,7 @@ mod tests {
             json!({"data": {"image": "no"}, "spec": {"jobTemplate": {"spec": {"template": {"spec": pod}}}}});
         let mut content = Content::default();
         content.manifests.push(Manifest { location: Location::default(), object });
-        let given = BTreeMap::from([("d:2".to_owned(), PathBuf::new())]);
+        let given = BTreeMap::from([("d:2".to_owned(), ImageSource::new(""))]);
         assert_eq!(Vec::from_iter(image_names(&content, &given)), ["a", "b", "c:1", "d:2"]);
     }
 }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use sampan_cri::{ImageInfo, ImageService as _};
-use sampan_images::{Library, LibraryError, VolumeLibrary};
+use sampan_images::{ENGINE, ImageSource, Library, LibraryError, VolumeLibrary};
 use sampan_kubelet::paths::Paths;
 use sampan_kubelet::volumes::image as mounted;
 use sampan_wasm::ImageStore;
@@ -35,8 +35,10 @@ pub(super) fn run(args: ImageArgs) -> Result<ExitCode, CommandError> {
     }
     let access = Access::change_if(!matches!(args.command, ImageCommand::Ls));
     let data_dir = selected_dir::selected_or_default(access, args.data.data_dir)?;
-    if let ImageCommand::Import { file, .. } = &args.command {
-        std::fs::metadata(file).with_context(|| format!("{} cannot be read", file.display()))?;
+    if let ImageCommand::Import { file, files, .. } = &args.command {
+        for path in Some(file).filter(|file| file.as_os_str() != ENGINE).into_iter().chain(files) {
+            std::fs::metadata(path).with_context(|| format!("{} cannot be read", path.display()))?;
+        }
     }
     // Only a command that stores images creates directories: it may do so before the cluster's first start.
     let has_no_library = matches!(data_dir.join("images").try_exists(), Ok(false));
@@ -95,9 +97,9 @@ fn execute(command: ImageCommand, data_dir: &Path) -> Result<String, CommandErro
         target::announce(data_dir);
     }
     Ok(match command {
-        ImageCommand::Import { name, file, volume: true } => import_volume(&volumes, &name, &file)?,
-        ImageCommand::Import { name, file, volume: false } => {
-            let id = image::import(&importer(), &library, data_dir, &name, &file)?;
+        ImageCommand::Import { name, file, volume: true, .. } => import_volume(&volumes, &name, &file)?,
+        ImageCommand::Import { name, file, files, volume: false } => {
+            let id = image::import(&importer(), &library, data_dir, &name, &ImageSource { file, files })?;
             format!("{} {}\n", full_name(&name), short(&id))
         }
         ImageCommand::Pull { names, private_registry } => {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::Stream;
 use http::{Request, Response};
 use sampan_backup::Passphrase;
-use sampan_images::Library;
+use sampan_images::{ImageSource, Library};
 use sampan_manifests::Applier;
 use sampan_network::Proxy;
 use sampan_upgrade::{Directory, control};
@@ -108,7 +108,7 @@ impl Handle {
             let importer = Importer { compiler, interfaces, notice: &log, has_terminal: false };
             let library = Library::open(&data_dir.join("images"));
             let library = library.with_context(|| "the images cannot be used".to_owned())?;
-            image::import(&importer, &library, &data_dir, &name, &file)
+            image::import(&importer, &library, &data_dir, &name, &ImageSource::new(file))
         })
         .await
     }

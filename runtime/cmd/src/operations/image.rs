@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use sampan_cri::{ImageService as _, Progress};
-use sampan_images::{Library, LibraryError, Reference};
+use sampan_images::{ImageSource, Library, LibraryError, Reference};
 use sampan_join::MachineRole;
 use sampan_wasm::artifact::{ArtifactError, Compiler};
 use sampan_wasm::engine::{Engines, Tier};
@@ -35,20 +35,20 @@ pub(crate) fn import(
     library: &Library,
     data_dir: &Path,
     name: &str,
-    file: &Path,
+    source: &ImageSource,
 ) -> Result<String, CommandError> {
     let failed = |error: LibraryError| CommandError::new(error.full());
     // An image that has the name already must outlast a module that cannot run.
     let is_replacement = library.find(name).map_err(failed)?.is_some();
     let imported = if is_replacement {
-        library.import_on_trial(name, file)
+        library.import_on_trial(name, source)
     } else {
-        library.import(name, file).map(|held| (held, name.to_owned()))
+        library.import_from(name, source).map(|held| (held, name.to_owned()))
     };
     let (held, first_name) = match imported {
         Ok(imported) => imported,
         Err(error @ LibraryError::Unsupported { .. }) => {
-            let id = linux_image::import(data_dir, name, file, failed(error))?;
+            let id = linux_image::import(data_dir, name, &source.file, failed(error))?;
             // A WebAssembly image of the same name would be preferred.
             library.remove(name).map_err(failed)?;
             return Ok(id);
@@ -68,7 +68,8 @@ pub(crate) fn import(
         }
     }
     let can_run = !matches!(outcome, Err(CannotRun::Anywhere { .. }));
-    let replaced = if is_replacement && can_run { library.import(name, file).map(drop) } else { Ok(()) };
+    let replaced =
+        if is_replacement && can_run { library.import_from(name, source).map(drop) } else { Ok(()) };
     if is_replacement || !can_run {
         library.remove(&first_name).map_err(failed)?;
     }

@@ -205,6 +205,9 @@ pub enum ImageCommand {
         name: String,
         /// A .wasm file, an OCI image layout directory, an OCI archive, or a spin.toml or its directory.
         file: PathBuf,
+        /// A directory whose content containers get read-only at /app; FILE is then a .wasm file, or sampan/js for the built-in engine.
+        #[arg(long, value_name = "DIR", conflicts_with = "volume")]
+        files: Option<PathBuf>,
         /// Import the files for pods that mount the image as a volume; FILE may be any image, archive or file.
         #[arg(long)]
         volume: bool,

@@ -236,7 +236,9 @@ async fn import(modules: Vec<Module>, images: PathBuf) -> Result<(), CommandErro
         let library = Library::open(&images)
             .with_context(|| format!("the images in {} cannot be used", images.display()))?;
         for module in modules {
-            library.import(&module.image, &module.file).with_context(|| format!("image {}", module.name))?;
+            library
+                .import_from(&module.image, &module.source)
+                .with_context(|| format!("image {}", module.name))?;
         }
         Ok(())
     });

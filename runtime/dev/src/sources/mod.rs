@@ -16,7 +16,7 @@ mod workload;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use sampan_images::SpinManifest;
@@ -36,8 +36,10 @@ use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::print_notice;
 use sampan_manifests::{self as manifests, Loaded, Manifest, ManifestError, random};
 
-/// How often the files are checked for changes.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between two checks for changes is so many times as long as a check, within these bounds.
+const POLL_FACTOR: u32 = 100;
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before a build is repeated because files have changed during it.
 const REPEAT_PAUSE: Duration = Duration::from_millis(700);
 /// How often that is done before a build is applied all the same.
@@ -307,8 +309,13 @@ impl Sources {
             return remote::changed(socket).await;
         }
         let changed = async {
-            while !self.has_changed() {
-                tokio::time::sleep(POLL_INTERVAL).await;
+            loop {
+                let begun = Instant::now();
+                if self.has_changed() {
+                    return;
+                }
+                let pause = begun.elapsed() * POLL_FACTOR;
+                tokio::time::sleep(pause.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
             }
         };
         tokio::select! {
@@ -384,8 +391,8 @@ impl Sources {
             for source in images.flat_map(|image| &image.sources) {
                 stamps.add_sources(&path.join(source), &built);
             }
-            for module in project.iter().flat_map(Project::given_modules) {
-                stamps.add(&module, &[]);
+            for part in project.iter().flat_map(Project::given_parts) {
+                stamps.add(&part, &[]);
             }
         }
         stamps
@@ -581,6 +588,37 @@ mod tests {
         std::fs::write(path(FILE), std::fs::read_to_string(path(FILE)).unwrap().replace("x >>b", "y >>b"))
             .unwrap();
         assert_eq!(built(), "b");
+    }
+
+    #[test]
+    fn a_change_of_the_files_gives_a_new_image_without_a_build() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let write = |name: &str, text: &str| std::fs::write(path(name), text).unwrap();
+        write(
+            FILE,
+            "manifests: []\nimages:\n\
+             - {name: a, build: 'printf a >>.built; echo >a.wasm', module: a.wasm, files: public, sources: [a.c]}\n\
+             - {name: b, build: 'printf b >>.built; mkdir -p dist; cp b.js dist', module: sampan/js, files: ./dist, sources: [b.js]}",
+        );
+        std::fs::create_dir(path("public")).unwrap();
+        write(".gitignore", "/dist/");
+        write("b.js", "");
+        let sources = Sources::new(vec![directory.path().to_owned()], true, Vec::new()).unwrap();
+        let built = || std::fs::read_to_string(path(".built")).unwrap();
+        assert_eq!(built(), "ab", "what a build writes is no change");
+        let mut before = sources.first.modules.clone();
+        for (file, builds, expected) in [("public/page", "ab", [true, false]), ("b.js", "abb", [false, true])]
+        {
+            write(file, "new");
+            assert!(sources.has_changed(), "{file}");
+            let after = sources.read().unwrap().modules;
+            assert_eq!([0, 1].map(|at| before[at].image != after[at].image), expected, "{file}");
+            assert_eq!(built(), builds);
+            before = after;
+        }
+        std::fs::remove_dir_all(path("dist")).unwrap();
+        assert_eq!((sources.read().unwrap().modules, built().as_str()), (before, "abbb"));
     }
 
     #[test]

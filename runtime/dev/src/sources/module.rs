@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use sampan_images::{Digest, Flavor};
+use sampan_images::{Digest, Flavor, ImageSource};
 use sampan_manifests::Manifest;
 
 use super::project::{Module, tagged};
@@ -37,7 +37,8 @@ pub(super) fn read(file: &Path) -> Result<(Module, Vec<Manifest>), CommandError>
         }
     };
     let name = object_name(&file.file_stem().unwrap_or_default().to_string_lossy());
-    let module = Module { image: tagged(&name, &Digest::of(&bytes).hex()), name, file: file.to_owned() };
+    let module =
+        Module { image: tagged(&name, &Digest::of(&bytes).hex()), name, source: ImageSource::new(file) };
     // Only a component can have stores and databases.
     let keeps_data = flavor != Flavor::CoreP1;
     let workload = Workload { keeps_running: is_handler, serves_http: is_handler, keeps_data };

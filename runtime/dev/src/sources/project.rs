@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use sampan_images::ImageSource;
 use sampan_util::text;
 use serde::Deserialize;
 
 use super::build_command::run_build;
 use super::builds::{BuildKey, Builds};
-use super::stamps::Stamps;
+use super::stamps::{self, Stamps};
 use sampan_base::error::{CommandError, WithContext};
 
 /// The project file: a folder that contains it is a project.
@@ -37,8 +38,11 @@ pub(super) struct Image {
     /// The shell command that builds the module; `None` if the module exists already.
     #[serde(default)]
     build: Option<String>,
-    /// The module's file.
+    /// The module's file, or the name of the built-in engine.
     pub(super) module: PathBuf,
+    /// The directory whose content the image has beside the module.
+    #[serde(default)]
+    files: Option<PathBuf>,
     /// The source files of the module, which `--watch` checks for changes.
     #[serde(default = "everything")]
     pub(super) sources: Vec<PathBuf>,
@@ -49,11 +53,11 @@ pub(super) struct Image {
 pub struct Module {
     /// The image's name in the manifests.
     pub name: String,
-    /// The name with the module's hash in the tag: each build has another image name, so that the cluster rolls it
+    /// The name with the hash of the module and its files in the tag: each build has another image name, so that the cluster rolls it
     /// out.
     pub image: String,
-    /// What is imported: the module, or a `spin.toml`.
-    pub file: PathBuf,
+    /// What is imported: the module with its files, or a `spin.toml`.
+    pub source: ImageSource,
 }
 
 fn manifests() -> Vec<PathBuf> {
@@ -100,9 +104,19 @@ impl Project {
         self.images.iter().map(|image| self.folder.join(&image.module)).collect()
     }
 
-    /// The files of the modules that it has no command for, because they are built elsewhere.
-    pub(super) fn given_modules(&self) -> impl Iterator<Item = PathBuf> {
-        self.images.iter().filter(|image| image.build.is_none()).map(|image| self.folder.join(&image.module))
+    /// The modules and the directories of files that a user changes, and no build: they go into the images as they are.
+    pub(super) fn given_parts(&self) -> Vec<PathBuf> {
+        let mut parts = Vec::new();
+        for image in &self.images {
+            let is_built = image.build.is_some();
+            if !is_built {
+                parts.push(&image.module);
+            }
+            parts.extend(
+                image.files.iter().filter(|files| !is_built || !stamps::is_generated(&self.folder, files)),
+            );
+        }
+        parts.into_iter().map(|part| self.folder.join(part)).collect()
     }
 
     /// The state of an image's sources. Manifests and the modules of other images count only if the image names them.
@@ -121,7 +135,9 @@ impl Project {
     }
 
     fn build_image(&self, image: &Image, builds: &mut Builds) -> Result<Module, CommandError> {
-        let (name, file) = (image.name.clone(), self.folder.join(&image.module));
+        let name = image.name.clone();
+        let source =
+            ImageSource { file: image.module.clone(), files: image.files.clone() }.below(&self.folder);
         if let Some(command) = &image.build {
             let key = BuildKey {
                 directory: self.folder.clone(),
@@ -131,21 +147,21 @@ impl Project {
 
             let sources = self.sources(image, &builds.manifests);
             let is_current = builds.check(&key, &sources);
-            if is_current && !file.is_file() {
+            let has_module = source.names_engine() || source.file.is_file();
+            let is_complete = has_module && source.files.as_deref().is_none_or(Path::is_dir);
+            if is_current && !is_complete {
                 // `check` has not counted this build.
                 builds.count += 1;
             }
-            if !is_current || !file.is_file() {
+            if !is_current || !is_complete {
                 run_build("image", &name, command, &self.folder)?;
                 // A build may write among its sources. The caller finds out what a user has changed meanwhile.
                 let sources = self.sources(image, &builds.manifests);
                 builds.record(key, sources);
             }
         }
-        let (digest, _) = std::fs::File::open(&file)
-            .and_then(|mut file| sampan_images::Digest::of_reader(&mut file))
-            .with_context(|| format!("image {name}: its module {} cannot be read", file.display()))?;
-        Ok(Module { image: tagged(&name, &digest.hex()), name, file })
+        let id = source.id().with_context(|| format!("image {name}"))?;
+        Ok(Module { image: tagged(&name, &id.hex()), name, source })
     }
 }
 
@@ -180,11 +196,15 @@ mod tests {
         assert_eq!(good.build(&mut Builds::default()).unwrap()[0].image, "app:2d711642b726");
         let told = |text: &str| {
             project(text)
-                .and_then(|project| project.build(&mut Builds::default()).map_err(|error| error.to_string()))
+                .and_then(|project| {
+                    project.build(&mut Builds::default()).map_err(|error| sampan_util::error::chain(&error))
+                })
                 .unwrap_err()
         };
         assert!(told("images: [{name: app, build: 'exit 3', module: a.wasm}]").contains("'exit 3' failed"));
-        assert!(told("images: [{name: app, module: none.wasm}]").contains("none.wasm cannot be read"));
+        assert!(told("images: [{name: app, module: none.wasm}]").contains("none.wasm: No such file"));
+        assert!(told("images: [{name: app, module: a.wasm, files: none}]").contains("none: No such file"));
+        assert!(told("images: [{name: app, module: sampan/js}]").contains("needs a directory of files"));
         assert!(told("image: []").contains("image"), "an unknown field");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use sampan_images::{SpinBuild, SpinImage, SpinManifest};
+use sampan_images::{ImageSource, SpinBuild, SpinImage, SpinManifest};
 use sampan_manifests::{Location, Manifest};
 use serde_json::Value;
 
@@ -128,7 +128,7 @@ fn build_image(
         print("A build has failed; the modules that exist are used.\n");
     }
     let name = object_name(manifest.name());
-    Ok((Module { image: tagged(&name, &image.id.hex()), name, file: file.to_owned() }, image))
+    Ok((Module { image: tagged(&name, &image.id.hex()), name, source: ImageSource::new(file) }, image))
 }
 
 /// What an application needs of its pod.

@@ -49,8 +49,7 @@ impl Stamps {
         }
         for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
             let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
-            let text = name.to_string_lossy();
-            if text.starts_with('.') || GENERATED_DIRS.contains(&text.as_ref()) || is_backup(&text) {
+            if is_skipped(&name) {
                 continue;
             }
             match git {
@@ -86,6 +85,25 @@ impl Stamps {
         self.0.extend(other.0.clone());
         self
     }
+}
+
+/// Whether a name is that of a hidden file, a directory of generated files, or an editor's backup.
+fn is_skipped(name: &Path) -> bool {
+    let name = name.to_string_lossy();
+    name.starts_with('.') || GENERATED_DIRS.contains(&name.as_ref()) || is_backup(&name)
+}
+
+/// Whether the sources of a project leave out a directory, whose path is relative to the project's.
+pub(super) fn is_generated(project: &Path, directory: &Path) -> bool {
+    let mut git = GitIgnore::of(project);
+    for part in plain(directory).components() {
+        let name = Path::new(&part);
+        if matches!(part, Component::Normal(_)) && (is_skipped(name) || git.ignores(name, true)) {
+            return true;
+        }
+        git = git.enter(name);
+    }
+    false
 }
 
 /// Whether this is a cluster's data directory, or the file that gets this process's output. Either changes with each apply.

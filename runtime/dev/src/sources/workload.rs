@@ -30,7 +30,7 @@ pub(super) fn manifests(
     let manifest = |object: Value| {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let what = format!("{} {}", text("/kind"), text("/metadata/name"));
-        Manifest { location: Location { file: module.file.clone(), document: None, what }, object }
+        Manifest { location: Location { file: module.source.file.clone(), document: None, what }, object }
     };
     objects(module, workload, variables).into_iter().map(manifest).collect()
 }

@@ -199,6 +199,7 @@ impl ImageStore {
         match blocking(move || library.check(&image)).await {
             Ok(()) => {}
             Err(error @ LibraryError::Damaged(_)) => return Err(ModuleError::library(error).into()),
+            Err(error @ LibraryError::NoEngine) => return Err(ArtifactError::Refused(error.to_string())),
             // Such as a lack of descriptors, for which the image must not be deleted.
             Err(error) => {
                 let source = Arc::new(std::io::Error::other(error));

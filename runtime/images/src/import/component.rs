@@ -14,7 +14,7 @@ use wasmparser::{BinaryReader, Parser, Payload};
 use wit_component::ComponentEncoder;
 
 use super::super::error::ImportError;
-use super::{Blob, ImportedComponent, limits, spin_v1};
+use super::{Blob, ImportedComponent, ImportedModule, limits, spin_v1};
 use crate::{
     DebugInfo, Digest, Flavor, ImageConfig, Stripped, Unrunnable, allows_reuse, detect, memory, shape,
 };
@@ -94,7 +94,7 @@ impl Module {
     /// The module as a component of an image.
     pub(super) fn with(self, config: ImageConfig, files: Option<Blob>) -> ImportedComponent {
         let config = ImageConfig { allows_reuse: self.allows_reuse, ..config };
-        ImportedComponent { module: self.blob, flavor: self.flavor, files, config }
+        ImportedComponent { module: ImportedModule::Own(self.blob), flavor: self.flavor, files, config }
     }
 }
 

@@ -11,6 +11,7 @@ mod layout;
 mod limits;
 mod missing;
 mod oci;
+mod parts;
 mod saved;
 mod source;
 mod spin;
@@ -27,11 +28,12 @@ pub(crate) use self::files::unpack;
 pub(crate) use self::limits::{DOCUMENT, MODULE};
 pub(crate) use self::missing::{missing, missing_files, missing_for_platform};
 pub(crate) use self::oci::Descriptor;
+pub use self::parts::ImageSource;
 pub use self::spin::{SPIN_TEMPLATE, SPIN_VARIABLE, SpinBuild, SpinImage, SpinManifest};
 pub(crate) use self::spin::{Upgrade, upgrade};
 use super::Reference;
 use super::error::ImportError;
-use crate::{Digest, Flavor, ImageConfig};
+use crate::{Digest, Flavor, ImageConfig, embedded};
 
 /// A blob in a file of its own, whose digest was checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,13 +62,36 @@ pub(crate) struct ImportedImage {
 #[derive(Debug)]
 pub(crate) struct ImportedComponent {
     /// Its module.
-    pub module: Blob,
+    pub module: ImportedModule,
     /// How the module is run.
     pub flavor: Flavor,
     /// Its other files, as one archive.
     pub files: Option<Blob>,
     /// Its configuration.
     pub config: ImageConfig,
+}
+
+/// Where the module of a component is.
+#[derive(Debug)]
+pub(crate) enum ImportedModule {
+    /// In the image.
+    Own(Blob),
+    /// In the program of each node.
+    Engine,
+}
+
+impl ImportedModule {
+    /// The digest by which the index refers to it.
+    pub(crate) fn digest(&self) -> Digest {
+        self.blob().map_or_else(embedded::engine_reference, |blob| blob.digest)
+    }
+
+    fn blob(&self) -> Option<&Blob> {
+        match self {
+            Self::Own(blob) => Some(blob),
+            Self::Engine => None,
+        }
+    }
 }
 
 impl ImportedImage {
@@ -78,7 +103,7 @@ impl ImportedImage {
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Blob> {
         let own = self
             .components()
-            .flat_map(|component| std::iter::once(&component.module).chain(&component.files));
+            .flat_map(|component| component.module.blob().into_iter().chain(&component.files));
         let by_digest: BTreeMap<_, _> = own.chain(&self.documents).map(|blob| (blob.digest, blob)).collect();
         by_digest.into_values()
     }
@@ -86,7 +111,15 @@ impl ImportedImage {
 
 /// Reads the image in a file or directory. `wanted` selects one if there are several; files are
 /// unpacked to `staging`.
-pub(crate) fn read(path: &Path, wanted: &Reference, staging: &Path) -> Result<ImportedImage, ImportError> {
+pub(crate) fn read(
+    from: &ImageSource,
+    wanted: &Reference,
+    staging: &Path,
+) -> Result<ImportedImage, ImportError> {
+    if let Some(directory) = from.directory()? {
+        return parts::read(from, directory, staging);
+    }
+    let path = from.file.as_path();
     if let Some(manifest) = SpinManifest::find(path).filter(|_| !source::is_image(path)) {
         return SpinManifest::open(&manifest)?.image(staging);
     }

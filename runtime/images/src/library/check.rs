@@ -8,7 +8,7 @@ use sampan_util::kept;
 
 use super::{Library, StoredImage};
 use crate::import::Blob;
-use crate::{Digest, LibraryError, ModuleBytes};
+use crate::{Digest, LibraryError, ModuleBytes, embedded};
 
 const MISMATCH: &str = "it is missing, or does not match its digest";
 
@@ -24,8 +24,11 @@ impl Library {
     /// imported image is reported all the same, because nobody else has it.
     ///
     /// # Errors
-    /// [`LibraryError::Damaged`]; those of the file system that say nothing about a file's content.
+    /// [`LibraryError::Damaged`] and [`LibraryError::NoEngine`]; those of the file system that say nothing about a file's content.
     pub fn check(&self, image: &StoredImage) -> Result<(), LibraryError> {
+        if image.module.digest == embedded::engine_reference() {
+            return Err(LibraryError::NoEngine);
+        }
         for module in image.modules() {
             if let ModuleBytes::File(path) = &module.bytes
                 && !image.pulled

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::{Library, built_in};
 use crate::import::Blob;
-use crate::index::{Index, Program, Record};
+use crate::index::{Component, Index, Program, Record};
 use crate::{Digest, ImageDescription, LibraryError, MissingPart, Reference, durable};
 
 impl Library {
@@ -44,7 +44,9 @@ impl Library {
             return Ok(Vec::new());
         }
         let stored_at = |record: &&Record| {
-            fs::metadata(self.blob_path(&record.content.first.module)).and_then(|file| file.modified()).ok()
+            let Component { module, files, .. } = &record.content.first;
+            let modified = |blob| fs::metadata(self.blob_path(blob)).and_then(|file| file.modified()).ok();
+            std::iter::once(module).chain(files).filter_map(modified).max()
         };
         let newest =
             || index.images.iter().filter(|record| record.has_repository_of(name)).max_by_key(stored_at);
@@ -83,7 +85,9 @@ impl Library {
 fn counterpart(new: &Program, blob: &Digest, old: &Program) -> Option<Digest> {
     let earlier = std::iter::once(&old.first).chain(&old.others).chain(std::iter::repeat(&old.first));
     let mut pairs = std::iter::once(&new.first).chain(&new.others).zip(earlier);
-    pairs.find_map(|(new, old)| {
+    let found = pairs.find_map(|(new, old)| {
         if new.module == *blob { Some(old.module) } else { old.files.filter(|_| new.files == Some(*blob)) }
-    })
+    });
+    // The built-in engine is no blob.
+    found.filter(|base| old.blobs.contains(base))
 }

@@ -337,6 +337,7 @@ impl Container {
         let plan = self.plan.clone();
         let contents = Contents {
             image: image.files.clone(),
+            read_only_directory: image.read_only_directory.clone(),
             working_dir: command_line::working_directory(&self.config, defaults(image)),
             name_files: self.name_files.clone(),
             is_furnished: self.is_toolbox,

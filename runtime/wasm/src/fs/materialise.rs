@@ -12,6 +12,8 @@ use super::{Mounter, NameFiles, Tree};
 pub(crate) struct Contents {
     /// An archive with the initial content of the root directory.
     pub image: Option<PathBuf>,
+    /// The directory of that archive that cannot be changed.
+    pub read_only_directory: Option<String>,
     pub working_dir: String,
     pub name_files: NameFiles,
     /// Whether it gets what the toolbox's scripts expect.
@@ -41,6 +43,12 @@ pub(crate) fn materialise(plan: &Plan, contents: &Contents, mut mounter: Mounter
 
     let mut builder = Builder::new(&mounter, plan, &root, &contents.working_dir)?;
     builder.add_standard_directories(plan)?;
+    // A volume at that path or at `/` hides the image's directory.
+    if let Some(path) = &contents.read_only_directory
+        && !plan.entries().any(|entry| Path::new(path).starts_with(&entry.guest))
+    {
+        builder.mount_directory(&private_entry(&mounter.own.directory, path, true)?, None)?;
+    }
     for entry in &plan.directories {
         builder.mount_directory(entry, Some(entry.guest.clone()))?;
     }

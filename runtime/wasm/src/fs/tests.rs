@@ -29,6 +29,7 @@ struct Node {
     directory: tempfile::TempDir,
     working_dir: &'static str,
     image: Option<PathBuf>,
+    read_only_directory: Option<&'static str>,
     user: Option<i64>,
 }
 
@@ -36,7 +37,7 @@ impl Node {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("host")).unwrap();
-        Self { directory, working_dir: "/work", image: None, user: None }
+        Self { directory, working_dir: "/work", image: None, read_only_directory: None, user: None }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -64,6 +65,7 @@ impl Node {
             plan(&mounts.iter().map(mount).collect::<Vec<_>>(), &["/host".into()], read_only_root).unwrap();
         let contents = Contents {
             image: self.image.clone(),
+            read_only_directory: self.read_only_directory.map(str::to_owned),
             working_dir: self.working_dir.to_owned(),
             name_files: NameFiles::for_test(),
             is_furnished: false,
@@ -136,6 +138,23 @@ fn no_directory_is_created_in_a_read_only_volume() {
     let error = node.materialise(&["/data=host:ro", "/data/new/conf=host/conf:ro"], false).err().unwrap();
     assert_eq!(error.kind(), ErrorKind::ReadOnlyFilesystem);
     assert!(!node.path("host/new").exists());
+}
+
+#[test]
+fn a_read_only_directory_of_an_image_still_takes_mounts() {
+    let node = Node { read_only_directory: Some("/app"), ..Node::new() };
+    node.write("own/root/app/main.js", "image");
+    node.write("host/main.js", "mounted");
+    let root = node.root(&["/app/deep/instance=host"]);
+    assert_eq!([text(&root, "app/main.js"), text(&root, "app/deep/instance/main.js")], ["image", "mounted"]);
+    let write =
+        |root: &Handle, path: &str| root.open(path.as_ref(), WRITE).map(drop).map_err(|error| error.kind());
+    for path in ["app/main.js", "app/new", "tmp/../app/new"] {
+        assert_eq!(write(&root, path), Err(ErrorKind::ReadOnlyFilesystem), "{path}");
+    }
+    assert_eq!([write(&root, "new"), write(&root, "app/deep/instance/new")], [Ok(()), Ok(())]);
+    assert_eq!(text(&node.root(&["/app=host"]), "app/main.js"), "mounted");
+    assert_eq!(write(&node.root(&["/app=host"]), "app/new"), Ok(()));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sampan_cri::{ImageError, ImageService as _};
-use sampan_images::{Digest, Flavor, ImageConfig};
+use sampan_images::{Digest, ENGINE, Flavor, ImageConfig, ImageSource};
 use sampan_images::{Library, LibraryError, StoredImage};
 use sampan_wasm::ImageStore;
 use sampan_wasm::artifact::Compiler;
@@ -225,11 +225,15 @@ fn a_trial_selects_by_the_name_and_leaves_it_alone() {
     layout.index(&[named(1, "x.io/app:v1"), named(2, "x.io/app:v2")]);
     let old = place.import("x.io/app:v2", &place.file("old.wasm", &module(3))).unwrap();
 
-    let (tried, provisional) = place.library.import_on_trial("x.io/app:v2", layout.path()).unwrap();
+    let (tried, provisional) =
+        place.library.import_on_trial("x.io/app:v2", &ImageSource::new(layout.path())).unwrap();
     assert_eq!(tried.module.digest, Digest::of(&module(2)));
     assert_eq!(place.library.find("x.io/app:v2").unwrap().unwrap().info.id, old.info.id);
     // An interrupted trial leaves no name that the next one would not remove.
-    assert_eq!(place.library.import_on_trial("x.io/app:v2", layout.path()).unwrap().1, provisional);
+    assert_eq!(
+        place.library.import_on_trial("x.io/app:v2", &ImageSource::new(layout.path())).unwrap().1,
+        provisional
+    );
 }
 
 #[test]
@@ -298,6 +302,73 @@ fn files(config: &ImageConfig) -> Vec<String> {
         format!("{path}={}", std::io::read_to_string(entry).unwrap())
     });
     files.collect()
+}
+
+#[test]
+fn a_directory_is_a_blob_beside_its_module() {
+    let place = Fixture::new();
+    let directory = place.directory.path().join("files");
+    fs::create_dir_all(directory.join("lib")).unwrap();
+    place.file("files/.hidden", b"1");
+    std::os::unix::fs::symlink(place.file("outside", b"2"), directory.join("lib/linked")).unwrap();
+    let source = ImageSource { file: place.file("a.wasm", &module(1)), files: Some(directory.clone()) };
+    let first = place.library.import_from("app:1", &source).unwrap();
+    assert_eq!(files(&first.config), ["app/.hidden=1", "app/lib/linked=2"]);
+    assert_eq!(first.config.read_only_directory.as_deref(), Some("/app"));
+    assert_eq!(first.info.id, source.id().unwrap().to_string());
+
+    fs::File::open(directory.join(".hidden")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert_eq!(place.library.import_from("app:1", &source).unwrap().info.id, first.info.id);
+    place.file("files/.hidden", b"3");
+    let second = place.library.import_from("app:2", &source).unwrap();
+    assert_ne!(second.info.id, first.info.id);
+    assert_eq!((second.module.digest, place.blobs()), (first.module.digest, 3));
+}
+
+#[test]
+fn an_image_of_the_engine_has_only_files_and_gets_the_built_in_module_and_settings() {
+    let (place, other) = (Fixture::new(), Fixture::new());
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("main.js"), "1").unwrap();
+    let source = ImageSource { file: ENGINE.into(), files: Some(directory.path().to_owned()) };
+    let imported = place.library.import_from("app", &source).unwrap();
+    assert_eq!(imported.info.id, source.id().unwrap().to_string());
+
+    let copy = other.library.copy_image_from(&place.library, "app").unwrap().unwrap();
+    let engine = other.library.find(ENGINE).unwrap().unwrap();
+    assert_eq!((copy.module.digest, other.blobs()), (engine.module.digest, 1));
+    assert_eq!(files(&copy.config), ["app/main.js=1"]);
+    assert_eq!(copy.config.read_only_directory.as_deref(), Some("/app"));
+    assert_eq!(ImageConfig { files: None, read_only_directory: None, ..copy.config.clone() }, engine.config);
+    assert!(copy.uses_engine() && !copy.is_built_in() && engine.is_built_in() && !engine.uses_engine());
+    other.library.check(&copy).unwrap();
+    let index = fs::read_to_string(other.images().join("index.json")).unwrap();
+    assert!(!index.contains(&engine.module.digest.hex()), "the next version has another engine");
+}
+
+#[test]
+fn files_that_cannot_be_packed_are_refused_and_change_nothing() {
+    let place = Fixture::new();
+    let directory = |name: &str| {
+        let path = place.directory.path().join(name);
+        fs::create_dir(&path).unwrap();
+        path
+    };
+    let (empty, cycle, special) = (directory("empty"), directory("cycle"), directory("special"));
+    std::os::unix::fs::symlink(".", cycle.join("again")).unwrap();
+    std::os::unix::net::UnixListener::bind(special.join("socket")).unwrap();
+    let wasm = place.file("a.wasm", &module(1));
+    for (file, files, part) in [
+        (ENGINE.into(), None, "needs a directory of files"),
+        (place.file("a.tar", &tar(&[("a", b"")])), Some(empty), "only to a module"),
+        (wasm.clone(), Some(wasm.clone()), "Not a directory"),
+        (wasm.clone(), Some(cycle), "symbolic links"),
+        (wasm, Some(special), "socket is neither a file nor a directory"),
+    ] {
+        let error = place.library.import_from("app", &ImageSource { file, files }).unwrap_err().full();
+        assert!(error.contains(part), "{error}");
+    }
+    assert_eq!((place.imported().len(), place.blobs()), (0, 0));
 }
 
 #[test]
