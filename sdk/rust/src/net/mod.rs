@@ -21,7 +21,7 @@ pub use self::session::TlsSession;
 pub(crate) use self::session::tls_failure_cause;
 pub use self::streams::Streams;
 pub use self::tcp::{Connecting, Listener};
-pub use self::tls::Tls;
+pub use self::tls::{ClientTls, Tls};
 use crate::host;
 
 /// A stream of bytes in both directions: a TCP connection or a serial port.

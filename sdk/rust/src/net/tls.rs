@@ -24,6 +24,33 @@ pub struct Tls {
     pub alpn: Option<String>,
 }
 
+/// The settings of one connection, for a program that has its certificates in memory. They are PEM.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientTls {
+    /// The trusted authorities; `None`: those of the container's variables, or of the node's machine.
+    pub authorities: Option<Vec<u8>>,
+    /// The client's certificate chain and its key.
+    pub identity: Option<(Vec<u8>, Vec<u8>)>,
+    /// The application protocol, for servers that serve several on one port.
+    pub alpn: Option<String>,
+    /// Whether any certificate of the server is accepted, so that anybody on the way can read the connection.
+    pub is_insecure: bool,
+}
+
+impl ClientTls {
+    /// As [`Tls::connect`].
+    ///
+    /// # Errors
+    /// When a certificate, the key or the name is invalid.
+    pub fn connect(self, server: &str) -> io::Result<TlsSession> {
+        host::require()?;
+        let Self { authorities, identity, alpn, is_insecure } = self;
+        let settings = Settings { authorities, identity, alpn, insecure: is_insecure };
+        TlsSession::new(Side::Client(Session::open(server, &settings).map_err(own_failure)?))
+    }
+}
+
 struct Encrypted {
     link: Box<dyn Link>,
     session: TlsSession,
