@@ -11,6 +11,7 @@ use std::time::Duration;
 use sampan_guest::net::{Listener, Pollable, TlsAcceptor};
 
 use crate::body::MAX_HEAD_BYTES;
+use crate::exchange::Exchange;
 use crate::socket::{Ended, Socket};
 use crate::wire::{Parser, Request, Response};
 
@@ -30,6 +31,8 @@ pub struct Limits {
     pub buffer_bytes: usize,
     /// Whether a connection takes more than one request.
     pub keeps_alive: bool,
+    /// Whether a body that is larger, or in chunks, is left for the request's [`Exchange`] to read.
+    pub streams: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,11 +53,11 @@ pub struct Server {
     sent_at: Duration,
 }
 
-struct Connection {
+pub(crate) struct Connection {
     id: ConnectionId,
-    socket: Socket,
-    parser: Parser,
-    unsent: Vec<u8>,
+    pub socket: Socket,
+    pub parser: Parser,
+    pub unsent: Vec<u8>,
     phase: Phase,
     /// When it has begun to wait for its client.
     since: Duration,
@@ -91,6 +94,7 @@ impl Limits {
             body_bytes: 4 << 10,
             buffer_bytes: 1 << 20,
             keeps_alive: false,
+            streams: false,
         }
     }
 }
@@ -138,6 +142,28 @@ impl Server {
         if let Some(connection) = self.connections.iter_mut().find(|connection| connection.id == id) {
             connection.respond(response, now);
         }
+    }
+
+    /// Hands over the connection of a request that has no response yet. It then counts against none of the limits.
+    pub fn detach(&mut self, id: ConnectionId) -> Option<Exchange> {
+        let is_wanted = |connection: &Connection| connection.id == id && connection.phase == Phase::Calling;
+        Some(Exchange::new(self.connections.remove(self.connections.iter().position(is_wanted)?)))
+    }
+
+    /// Takes a connection back, and ends its streamed response. If it has none, it needs a [`Server::respond`].
+    pub fn attach(&mut self, exchange: Exchange, now: Duration) {
+        let has_responded = exchange.has_responded();
+        let Some(mut connection) = exchange.end() else { return };
+        connection.parser.is_last |= connection.parser.rest.is_some();
+        if has_responded {
+            connection.begin_writing(now);
+        }
+        self.connections.push(connection);
+    }
+
+    /// Whether the body of a request is left for its [`Exchange`].
+    pub fn is_streamed(&self, id: ConnectionId) -> bool {
+        self.connections.iter().any(|connection| connection.id == id && connection.parser.rest.is_some())
     }
 
     /// Closes the connections of clients that do not read their responses, until a response of this size fits.
@@ -237,10 +263,12 @@ impl Server {
             let mut socket = Socket::new(streams);
             socket.tls = tls;
             self.accepted += 1;
+            let mut parser = Parser::default();
+            parser.streams = self.limits.streams;
             self.connections.push(Connection {
                 id: ConnectionId { number: self.accepted, peer: peer.ip() },
                 socket,
-                parser: Parser::default(),
+                parser,
                 unsent: Vec::new(),
                 phase: Phase::Reading,
                 since: now,
@@ -277,8 +305,14 @@ impl Connection {
     }
 
     fn respond(&mut self, response: Response, now: Duration) {
+        // The next request would begin within a body that nobody has read.
+        self.parser.is_last |= self.parser.rest.is_some();
         let interim = std::mem::replace(&mut self.unsent, self.parser.encode(response));
         self.unsent.splice(..0, interim);
+        self.begin_writing(now);
+    }
+
+    fn begin_writing(&mut self, now: Duration) {
         self.phase = Phase::Writing;
         self.since = now;
         self.write(now);
@@ -293,9 +327,7 @@ impl Connection {
     }
 
     fn try_write(&mut self, now: Duration) -> Result<(), Ended> {
-        let count = self.socket.write(&self.unsent)?;
-        self.unsent.drain(..count);
-        self.unsent.shrink_to(2 * self.unsent.len());
+        self.socket.write_from(&mut self.unsent)?;
         if self.phase != Phase::Writing || !self.unsent.is_empty() || !self.socket.flush()? {
             return Ok(());
         }

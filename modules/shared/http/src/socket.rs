@@ -1,6 +1,7 @@
 //! A TCP connection with or without TLS. No call waits: it names its pollables for the loop.
 
 use std::io;
+use std::time::Duration;
 
 use sampan_guest::net::{Pollable, Streams, TlsSession};
 use wasip2::io::streams::StreamError;
@@ -16,6 +17,8 @@ pub struct Socket {
     pub tls: Option<TlsSession>,
     /// The output of TLS that the stream has not taken yet.
     unsent: Vec<u8>,
+    /// Whether a read has failed otherwise than at the orderly end of the input.
+    pub was_reset: bool,
 }
 
 /// Why a connection has ended.
@@ -33,12 +36,14 @@ impl From<StreamError> for Ended {
 
 impl Socket {
     pub fn new(streams: Streams) -> Self {
-        Self { streams, tls: None, unsent: Vec::new() }
+        Self { streams, tls: None, unsent: Vec::new(), was_reset: false }
     }
 
     /// The bytes that have arrived.
     pub fn read(&mut self) -> Result<Vec<u8>, Ended> {
-        let bytes = self.streams.input.read(CHUNK_BYTES as u64)?;
+        let bytes = self.streams.input.read(CHUNK_BYTES as u64);
+        self.was_reset |= matches!(bytes, Err(StreamError::LastOperationFailed(_)));
+        let bytes = bytes?;
         match &mut self.tls {
             Some(tls) if !bytes.is_empty() => tls.receive(&bytes).map_err(Ended::Tls),
             _ => Ok(bytes),
@@ -61,6 +66,14 @@ impl Socket {
             rest = after;
         }
         Ok(bytes.len() - rest.len())
+    }
+
+    /// The same for a buffer, from which it removes what it has written.
+    pub fn write_from(&mut self, buffer: &mut Vec<u8>) -> Result<(), Ended> {
+        let count = self.write(buffer)?;
+        buffer.drain(..count);
+        buffer.shrink_to(2 * buffer.len());
+        Ok(())
     }
 
     /// Returns whether the stream has passed everything on.
@@ -94,6 +107,15 @@ impl Socket {
             self.flush()?;
         }
         self.streams.socket.shutdown(ShutdownType::Send).map_err(|_| Ended::Closed)
+    }
+
+    /// Probes the peer after this time of silence, or never.
+    pub fn set_keep_alive(&self, idle: Option<Duration>) {
+        // These fail only for a connection that has ended, which its next read tells.
+        _ = self.streams.socket.set_keep_alive_enabled(idle.is_some());
+        if let Some(idle) = idle {
+            _ = self.streams.socket.set_keep_alive_idle_time(idle.as_nanos().try_into().unwrap_or(u64::MAX));
+        }
     }
 
     pub fn readable(&self) -> Pollable {

@@ -7,6 +7,8 @@ use httparse::Status;
 use crate::body::{Body, BodyError, MAX_HEAD_BYTES};
 
 const MAX_HEADERS: usize = 64;
+/// The largest length that a streamed body may announce. A larger one need not fit into a `usize`.
+const MAX_STREAMED_BYTES: usize = i32::MAX as usize;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Request {
@@ -34,12 +36,30 @@ pub struct Parser {
     pub input: Vec<u8>,
     /// A request whose body is incomplete, and what comes next.
     partial: Option<(Request, Body)>,
+    /// Whether a request is taken without its body if that is in chunks, or too large.
+    pub streams: bool,
+    /// What comes next of such a body.
+    pub rest: Option<Body>,
+    /// Whether the client speaks HTTP/1.0, which has no chunks.
+    is_old: bool,
     /// Whether the client waits for `100 Continue`.
     pub expects_continue: bool,
     /// Whether the connection ends after the response to the last request.
     pub is_last: bool,
     /// Whether that response has no body.
     is_head: bool,
+}
+
+/// How a client learns where a response's body ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Framing {
+    /// So many bytes are left.
+    Length(u64),
+    Chunks,
+    /// With the connection.
+    Close,
+    /// The response has no body.
+    Nothing,
 }
 
 impl Parser {
@@ -52,6 +72,16 @@ impl Parser {
         if self.partial.is_none() {
             self.partial = self.take_head()?;
         }
+        let is_streamed = |(_, body): &mut (Request, Body)| match *body {
+            Body::Bytes(length) => length > max_body_bytes && length <= MAX_STREAMED_BYTES,
+            _ => true,
+        };
+        if self.streams
+            && let Some((request, rest)) = self.partial.take_if(is_streamed)
+        {
+            self.rest = Some(rest);
+            return Ok(Some(request));
+        }
         let Some((Request { body, .. }, expected)) = &mut self.partial else { return Ok(None) };
         match expected.read(&mut self.input, body, max_body_bytes) {
             Ok(true) => {}
@@ -62,6 +92,17 @@ impl Parser {
         self.expects_continue = false;
         self.input.shrink_to_fit();
         Ok(self.partial.take().map(|(request, _)| request))
+    }
+
+    /// Takes what the input has of a streamed body.
+    pub fn take_rest(&mut self) -> Result<Vec<u8>, BodyError> {
+        let mut bytes = Vec::new();
+        if let Some(rest) = &mut self.rest
+            && rest.read(&mut self.input, &mut bytes, MAX_STREAMED_BYTES)?
+        {
+            self.rest = None;
+        }
+        Ok(bytes)
     }
 
     fn take_head(&mut self) -> Result<Option<(Request, Body)>, u16> {
@@ -100,30 +141,57 @@ impl Parser {
         {
             return Err(400);
         }
-        self.is_last =
-            head.version == Some(0) || values("connection").iter().any(|value| value.contains("close"));
+        self.is_old = head.version == Some(0);
+        self.is_last = self.is_old || values("connection").iter().any(|value| value.contains("close"));
         (self.expects_continue, self.is_head) = (values("expect") == ["100-continue"], method == "HEAD");
         let request = Request { method, host, target: path.to_owned(), headers, body: Vec::new() };
         self.input.drain(..length);
         Ok(Some((request, expected)))
     }
 
-    /// The bytes of the response to the last request.
-    pub fn encode(&self, Response { status, headers, mut body }: Response) -> Vec<u8> {
+    /// The head of the response to the last request, and the framing of its body. `length` is `None` if only its headers can tell.
+    pub fn encode_head(
+        &self,
+        status: u16,
+        headers: &[(String, String)],
+        length: Option<u64>,
+    ) -> (String, Framing) {
         let mut head = format!("HTTP/1.1 {status} {}\r\n", reason(status));
         let breaks_line = |text: &String| text.contains(['\r', '\n']);
-        for (name, value) in headers
-            .iter()
-            .filter(|(name, value)| !is_managed(name) && !breaks_line(name) && !breaks_line(value))
-        {
-            let _ = write!(head, "{name}: {value}\r\n");
+        for (name, value) in headers {
+            if !is_managed(name) && !breaks_line(name) && !breaks_line(value) {
+                head.extend([name, ": ", value, "\r\n"]);
+            }
         }
-        let has_body = !matches!(status, 204 | 304);
-        if has_body {
-            let _ = write!(head, "content-length: {}\r\n", body.len());
+        let announced = || headers.iter().find(|(name, _)| name == "content-length")?.1.parse().ok();
+        let length = match length {
+            // The response to HEAD describes a body that it lacks.
+            Some(0) if self.is_head => announced().or(length),
+            _ => length.or_else(announced),
+        };
+        let framing = match length {
+            _ if matches!(status, 101 | 204 | 304) => Framing::Nothing,
+            Some(length) => Framing::Length(length),
+            None if self.is_old => Framing::Close,
+            None => Framing::Chunks,
+        };
+        match framing {
+            Framing::Length(length) => _ = write!(head, "content-length: {length}\r\n"),
+            Framing::Chunks => head += "transfer-encoding: chunked\r\n",
+            Framing::Close | Framing::Nothing => {}
         }
-        head += if self.is_last { "connection: close\r\n\r\n" } else { "\r\n" };
-        if !has_body || self.is_head {
+        head += match status {
+            101 => "connection: upgrade\r\nupgrade: websocket\r\n\r\n",
+            _ if self.is_last => "connection: close\r\n\r\n",
+            _ => "\r\n",
+        };
+        (head, if self.is_head { Framing::Nothing } else { framing })
+    }
+
+    /// The bytes of the response to the last request.
+    pub fn encode(&self, Response { status, headers, mut body }: Response) -> Vec<u8> {
+        let (head, framing) = self.encode_head(status, &headers, Some(body.len() as u64));
+        if framing == Framing::Nothing {
             return head.into_bytes();
         }
         // A large body is not held twice.
@@ -168,6 +236,7 @@ pub fn is_managed(name: &str) -> bool {
 
 fn reason(status: u16) -> &'static str {
     match status {
+        101 => "Switching Protocols",
         200 => "OK",
         400 => "Bad Request",
         401 => "Unauthorized",
@@ -203,6 +272,39 @@ mod tests {
         let text = "GET /a?b HTTP/1.1\r\nHost: h:1\r\n\r\nPOST /b HTTP/1.1\r\nContent-Length: 10\r\n\r\n0123456789\
                     PUT /c HTTP/1.1\r\nTransfer-Encoding: Chunked\r\n\r\n2;x\r\nab\r\n1\r\nc\r\n0\r\nT: v\r\n\r\n";
         assert_eq!(parse(text).unwrap(), ["h:1/a?b ", "localhost/b 0123456789", "localhost/c abc"]);
+    }
+
+    #[test]
+    fn a_body_in_chunks_or_beyond_the_limit_is_streamed_up_to_the_next_request() {
+        for body in [
+            "Content-Length: 11\r\n\r\n0123456789a",
+            "Transfer-Encoding: chunked\r\n\r\nb\r\n0123456789a\r\n0\r\n\r\n",
+        ] {
+            let input = format!("PUT / HTTP/1.1\r\n{body}GET /next HTTP/1.1\r\n\r\n").into();
+            let mut parser = Parser { input, streams: true, ..Parser::default() };
+            assert_eq!(parser.take(10).unwrap().unwrap().body, b"");
+            assert_eq!(parser.take_rest().ok().unwrap(), b"0123456789a");
+            assert!(parser.rest.is_none());
+            assert_eq!(parser.take(10).unwrap().unwrap().target, "/next");
+        }
+        let input = "PUT / HTTP/1.1\r\nContent-Length: 4294967297\r\n\r\n".into();
+        assert_eq!(Parser { input, streams: true, ..Parser::default() }.take(10), Err(413));
+    }
+
+    #[test]
+    fn a_streamed_response_is_framed_as_its_client_can_read_it() {
+        let length = [("content-length".to_owned(), "7".to_owned())];
+        for (request, status, headers, expected) in [
+            ("GET / HTTP/1.1", 200, &[][..], Framing::Chunks),
+            ("GET / HTTP/1.1", 200, &length, Framing::Length(7)),
+            ("GET / HTTP/1.0", 200, &[], Framing::Close),
+            ("HEAD / HTTP/1.1", 200, &length, Framing::Nothing),
+            ("GET / HTTP/1.1", 304, &[], Framing::Nothing),
+        ] {
+            let mut parser = Parser { input: format!("{request}\r\n\r\n").into(), ..Parser::default() };
+            parser.take(0).unwrap();
+            assert_eq!(parser.encode_head(status, headers, None).1, expected, "{request} {status}");
+        }
     }
 
     #[test]
