@@ -30,10 +30,12 @@ for guest in "${@%/Cargo.toml}"; do
       RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=524288" build sqlite wasm32-wasip1 sqlite ;;
     # So is QuickJS. Small functions take a node less memory to compile.
     # The checksum makes Cargo notice a change of the header. The addresses are compressed as for opcua.
-    js) CC_wasm32_wasip2=${WASI_CC:-clang} \
+    # It makes its own stack. Passwords wait for SHA-2, so that keeps its unrolled loops.
+    js) npm ci --prefix js --ignore-scripts --no-audit --no-fund --silent
+      CC_wasm32_wasip2=${WASI_CC:-clang} \
       CFLAGS_wasm32_wasip2="--target=wasm32-wasi -isystem ${WASI_HEADERS:-/usr/include/wasm32-wasi} -Oz -finline-hint-functions
         -mbulk-memory -msign-ext -mnontrapping-fptoint -include $PWD/js/stack.h -DSTACK_H=$(cksum <js/stack.h | tr ' ' _)" \
-      RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=196608 -C link-arg=--compress-relocations" build js wasm32-wasip2 js ;;
+      RUSTFLAGS="${RUSTFLAGS/--cfg sha2_backend_soft=\"compact\"/} -C link-arg=-zstack-size=32768 -C link-arg=--compress-relocations" build js wasm32-wasip2 js ;;
     # The linker otherwise pads each address, which would take the module beyond the size of a built-in image.
     opcua) RUSTFLAGS="$RUSTFLAGS -C link-arg=--compress-relocations" build opcua wasm32-wasip2 opcua ;;
     *) build "$guest" wasm32-wasip2 "$guest" ;;

@@ -166,6 +166,8 @@ def add_guest(inventory: Inventory, name: str, triple: str) -> None:
     guest = built_component(tree.root, ROOT / path, path=path, description=f"a built-in guest, for {triple}")
     inventory.link(inventory.program, guest)
     inventory.add_crates(guest, tree)
+    if name == "js":
+        inventory.link(guest, npm_package("modules/js", "web-streams-polyfill"))
     module = (ROOT / path).read_bytes()
     toolchains = [toolchain for toolchain in TOOLCHAINS["guests"] if toolchain["marker"].encode() in module]
     if len(toolchains) != 1:
@@ -178,9 +180,12 @@ def add_guest(inventory: Inventory, name: str, triple: str) -> None:
 def add_dashboard(inventory: Inventory) -> None:
     dashboard = Component("sampan-ui", inventory.program.version, inventory.program.license, path="ui")
     inventory.link(inventory.program, dashboard)
-    locked = json.loads((ROOT / "ui/package-lock.json").read_text())["packages"]
     for name in DASHBOARD_PACKAGES:
-        package = locked[f"node_modules/{name}"]
-        purl = f"pkg:npm/{quote(name)}@{quote(package['version'])}"
-        checksum = ("SHA-512", base64.b64decode(package["integrity"].removeprefix("sha512-"), validate=True).hex())
-        inventory.link(dashboard, Component(name, package["version"], package["license"], purl, checksum=checksum))
+        inventory.link(dashboard, npm_package("ui", name))
+
+
+def npm_package(directory: str, name: str) -> Component:
+    package = json.loads((ROOT / directory / "package-lock.json").read_text())["packages"][f"node_modules/{name}"]
+    purl = f"pkg:npm/{quote(name)}@{quote(package['version'])}"
+    checksum = ("SHA-512", base64.b64decode(package["integrity"].removeprefix("sha512-"), validate=True).hex())
+    return Component(name, package["version"], package["license"], purl, checksum=checksum)

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 mod generated {
     wit_bindgen::generate!({
         path: [],
-        inline: "package sampan:js; interface cpu { time-waited: func() -> u64; } world deadlines { import cpu; }",
+        inline: "package sampan:js;
+            interface cpu { time-waited: func() -> u64; stack-bytes: func() -> u64; }
+            world deadlines { import cpu; }",
     });
 }
 
@@ -46,6 +48,11 @@ impl Deadline {
 pub fn running_time() -> Duration {
     static START: LazyLock<Deadline> = LazyLock::new(|| Deadline::after(Duration::ZERO));
     START.instant().elapsed()
+}
+
+/// The size of the node's own stack for this instance, whose overflow would end the container.
+pub fn node_stack_bytes() -> u64 {
+    generated::sampan::js::cpu::stack_bytes()
 }
 
 /// Native tests run without a node.

@@ -27,6 +27,10 @@ pub struct Presence {
 }
 
 impl Exports {
+    pub fn has_handlers(&self) -> bool {
+        self.has_http || !self.filters.is_empty() || !self.schedules.is_empty()
+    }
+
     /// Finds a misspelling of a handler that the script lacks. As an edit, it would end the subscriptions or close the port
     /// of the version before.
     pub fn check_spelling(&self) -> Result<(), String> {

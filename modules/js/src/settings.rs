@@ -10,15 +10,25 @@ use sampan_guest::mqtt::Options;
 use sampan_guest::mqtt::wire::invalid;
 use sampan_mqtt_delivery::inbox::{self, Order, Policy};
 
-use crate::engine::Limits;
+use crate::deadline::node_stack_bytes;
+use crate::engine::{Limits, Mode};
 use crate::zone::Zones;
 use crate::{broker, node};
 
 /// The data directory without a volume.
 pub const FALLBACK_DIRECTORY: &str = "/tmp";
 const DEFAULT_SCRIPT: &str = "/etc/scripts/main.js";
+/// The bundle in a project's image.
+const PROJECT: &str = "/app/main.js";
 /// The memory of the container without a script's heap and buffers.
 const BASE_BYTES: u64 = 1536 << 10;
+/// The least and the most that QuickJS may take of the stack in linear memory, which is a part of the container's.
+const STACK_BYTES: (u64, u64) = (64 << 10, 2 << 20);
+const STACK_SHARE: u64 = 96;
+/// The node's own stack grows up to so many times as fast.
+const NODE_STACK_FACTOR: u64 = 8;
+/// A project's calls may take as long as requests may in Node.js.
+const PROJECT_TIMEOUT_SECONDS: u64 = 300;
 const MAX_TIMEOUT: Duration = Duration::from_secs(86_400);
 const MAX_WRITE_DELAY: Duration = Duration::from_mins(1);
 
@@ -39,7 +49,11 @@ impl Settings {
         let (script, None) = (std::env::args().nth(1), std::env::args().nth(2)) else {
             return Err(invalid("too many arguments: expected only the path of a script"));
         };
-        let script = Path::new("/etc/scripts").join(script.as_deref().unwrap_or(DEFAULT_SCRIPT));
+        let is_project =
+            script.is_none() && !Path::new(DEFAULT_SCRIPT).exists() && Path::new(PROJECT).exists();
+        let (mode, default) =
+            if is_project { (Mode::Project, PROJECT) } else { (Mode::Script, DEFAULT_SCRIPT) };
+        let script = Path::new("/etc/scripts").join(script.as_deref().unwrap_or(default));
         let (Some(directory), Some(file)) = (script.parent(), script.file_name()) else {
             return Err(invalid("invalid argument: expected the path of a script"));
         };
@@ -48,14 +62,7 @@ impl Settings {
                 log::warn!(target: "js", "{name} is ignored: a script exports its topics and schedules");
             }
         }
-        let mut limits = Limits {
-            // The rest is for buffers, for the next version, and for gaps in the memory, which never shrinks.
-            heap_bytes: (node::memory_limit().saturating_sub(BASE_BYTES) / 3).clamp(768 << 10, 512 << 20)
-                as usize,
-            call_timeout: duration("SAMPAN_JS_TIMEOUT", 30)?,
-            busy_timeout: duration("SAMPAN_JS_BUSY_TIMEOUT", 2)?,
-            has_broker: false,
-        };
+        let mut limits = read_limits(mode)?;
         let volume =
             variable("SAMPAN_JS_DATA_DIR").or_else(|| Path::new("/data").is_dir().then(|| "/data".into()));
         let volume = volume.map(PathBuf::from);
@@ -71,6 +78,24 @@ impl Settings {
             broker,
         })
     }
+}
+
+fn read_limits(mode: Mode) -> io::Result<Limits> {
+    let memory = node::memory_limit();
+    // The rest is for buffers, for gaps in the memory, which never shrinks, and for a script's next version.
+    let (heap_share, call_seconds, busy_seconds) = match mode {
+        Mode::Script => (3, 30, 2),
+        Mode::Project => (2, PROJECT_TIMEOUT_SECONDS, PROJECT_TIMEOUT_SECONDS),
+    };
+    let stack = (memory / STACK_SHARE).min(node_stack_bytes() / NODE_STACK_FACTOR);
+    Ok(Limits {
+        mode,
+        heap_bytes: (memory.saturating_sub(BASE_BYTES) / heap_share).clamp(768 << 10, 1 << 30) as usize,
+        stack_bytes: stack.clamp(STACK_BYTES.0, STACK_BYTES.1) as usize,
+        call_timeout: duration("SAMPAN_JS_TIMEOUT", call_seconds)?,
+        busy_timeout: duration("SAMPAN_JS_BUSY_TIMEOUT", busy_seconds)?,
+        has_broker: false,
+    })
 }
 
 fn read_broker(volume: Option<&Path>, message_bytes: usize) -> io::Result<Option<broker::Settings>> {

@@ -1,4 +1,4 @@
-// What a script of the image sampan/js can use. These declarations replace TypeScript's library "dom".
+// What a script of the image sampan/js can use. The globals of the web come from TypeScript's library "webworker".
 
 declare module "sampan" {
   /** What only MQTT 5 transmits. */
@@ -75,6 +75,37 @@ declare module "sampan" {
     transaction<T>(work: () => T): T;
   }
 
+  export interface TlsOptions {
+    /** The name that the server's certificate must have. The default is the host's. */
+    servername?: string;
+    /** The trusted CAs, and the client's certificate with its key, in PEM. */
+    ca?: string | Bytes;
+    cert?: string | Bytes;
+    key?: string | Bytes;
+    alpn?: string;
+    /** With false, anybody on the way can read the connection. */
+    rejectUnauthorized?: boolean;
+  }
+
+  export interface Socket {
+    /** The next bytes, or null at the end. Only one read can be in progress. */
+    read(): Promise<Uint8Array | null>;
+    write(data: string | Bytes): Promise<void>;
+    startTls(options?: TlsOptions): Promise<void>;
+    /** Tells the peer that nothing more is written. */
+    end(): Promise<void>;
+    close(): void;
+    /** Probes the peer after so many milliseconds of silence, or with 0 never. */
+    setKeepAlive(milliseconds: number): void;
+    /** After `unref`, a job does not wait for the socket's reads. */
+    ref(): void;
+    unref(): void;
+  }
+
+  export function connect(options: { hostname: string; port: number; tls?: boolean | TlsOptions; signal?: AbortSignal }): Promise<Socket>;
+
+  type Bytes = ArrayBuffer | ArrayBufferView;
+
   export const sqlite: {
     /** The default name is "default". */
     open(name?: string): Database;
@@ -97,204 +128,24 @@ declare module "*.svg" { const text: string; export default text; }
 declare module "*.csv" { const text: string; export default text; }
 declare module "*.txt" { const text: string; export default text; }
 
-type Bytes = ArrayBuffer | ArrayBufferView;
-type Pairs = Record<string, string> | Iterable<readonly string[]>;
-type BodyInit = string | Bytes | URLSearchParams | FormData | Blob | null;
-
-type ConsoleWriter = "debug" | "log" | "info" | "warn" | "error" | "trace" | "dirxml" | "group" | "groupCollapsed";
-declare const console: Record<ConsoleWriter, (...values: unknown[]) => void> &
-  Record<"count" | "countReset" | "time" | "timeEnd", (label?: string) => void> & {
-    assert(condition?: unknown, ...values: unknown[]): void;
-    dir(value: unknown): void;
-    table(rows: unknown, columns?: string[]): void;
-    timeLog(label?: string, ...values: unknown[]): void;
-    groupEnd(): void;
-    clear(): void;
-  };
-declare const performance: { now(): number };
-
-declare function setTimeout<A extends unknown[]>(callback: (...values: A) => unknown, milliseconds?: number, ...values: A): number;
-declare function setInterval<A extends unknown[]>(callback: (...values: A) => unknown, milliseconds?: number, ...values: A): number;
-declare function clearTimeout(timer: number | undefined): void;
-declare function clearInterval(timer: number | undefined): void;
-declare function queueMicrotask(callback: () => void): void;
-declare function structuredClone<T>(value: T, options?: { transfer?: ArrayBuffer[] }): T;
-declare function atob(base64: string): string;
-declare function btoa(binary: string): string;
-declare function fetch(input: string | URL | Request, init?: RequestInit): Promise<Response>;
-
-declare class DOMException extends Error {
-  constructor(message?: string, name?: string);
+declare namespace NodeJS {
+  interface ProcessEnv {
+    [name: string]: string | undefined;
+  }
+  interface Process {
+    env: ProcessEnv;
+    exit(code?: number): never;
+    on(event: "SIGTERM", listener: () => unknown): this;
+  }
 }
+declare var process: NodeJS.Process;
 
-type Named<Name> = Name | { name: Name };
-type HashName = "SHA-1" | "SHA-256" | "SHA-384" | "SHA-512";
-
-declare class CryptoKey {
-  private constructor();
-  readonly type: "secret";
-  readonly extractable: boolean;
-  readonly algorithm: { name: "HMAC"; hash: { name: HashName }; length: number };
-  readonly usages: ("sign" | "verify")[];
-}
-
-declare const crypto: {
-  getRandomValues<T extends ArrayBufferView>(integers: T): T;
-  randomUUID(): string;
-  subtle: {
-    digest(algorithm: Named<HashName>, data: Bytes): Promise<ArrayBuffer>;
-    importKey(
-      format: "raw",
-      key: Bytes,
-      algorithm: { name: "HMAC"; hash: Named<HashName> },
-      extractable: boolean,
-      usages: ("sign" | "verify")[],
-    ): Promise<CryptoKey>;
-    sign(algorithm: Named<"HMAC">, key: CryptoKey, data: Bytes): Promise<ArrayBuffer>;
-    verify(algorithm: Named<"HMAC">, key: CryptoKey, signature: Bytes, data: Bytes): Promise<boolean>;
-  };
-};
-
-declare class Blob {
-  constructor(parts?: (string | Bytes | Blob)[], options?: { type?: string });
-  readonly size: number;
-  readonly type: string;
-  slice(start?: number, end?: number, type?: string): Blob;
-  bytes(): Promise<Uint8Array>;
-  arrayBuffer(): Promise<ArrayBuffer>;
-  text(): Promise<string>;
-}
-
-declare class File extends Blob {
-  constructor(parts: (string | Bytes | Blob)[], name: string, options?: { type?: string; lastModified?: number });
-  readonly name: string;
-  readonly lastModified: number;
-}
-
-declare class FormData {
-  append(name: string, value: string | Blob, fileName?: string): void;
-  set(name: string, value: string | Blob, fileName?: string): void;
-  get(name: string): string | File | null;
-  getAll(name: string): (string | File)[];
-  has(name: string): boolean;
-  delete(name: string): void;
-  forEach(visit: (value: string | File, name: string) => void): void;
-  entries(): IterableIterator<[string, string | File]>;
-  keys(): IterableIterator<string>;
-  values(): IterableIterator<string | File>;
-  [Symbol.iterator](): IterableIterator<[string, string | File]>;
-}
-
-declare class TextEncoder {
-  encode(text?: string): Uint8Array;
-}
-
-declare class TextDecoder {
-  constructor(label?: "utf-8" | "utf8", options?: { fatal?: boolean; ignoreBOM?: boolean });
-  decode(bytes?: Bytes): string;
-}
-
-interface NamesAndValues extends Iterable<[string, string]> {
-  append(name: string, value: string): void;
-  set(name: string, value: string): void;
-  get(name: string): string | null;
-  has(name: string): boolean;
-  delete(name: string): void;
-  forEach(visit: (value: string, name: string) => void): void;
-  entries(): IterableIterator<[string, string]>;
-  keys(): IterableIterator<string>;
-  values(): IterableIterator<string>;
-}
-
-interface Headers extends NamesAndValues {}
-declare class Headers {
-  constructor(init?: Pairs);
-  getSetCookie(): string[];
-}
-
-interface URLSearchParams extends NamesAndValues {}
-declare class URLSearchParams {
-  constructor(init?: string | Pairs);
-  readonly size: number;
-  getAll(name: string): string[];
-  sort(): void;
-}
-
-declare class URL {
-  static canParse(url: string, base?: string | URL): boolean;
-  constructor(url: string | URL, base?: string | URL);
-  href: string;
-  protocol: string;
-  username: string;
-  password: string;
-  host: string;
-  hostname: string;
-  port: string;
-  pathname: string;
-  search: string;
-  hash: string;
-  readonly origin: string;
-  readonly searchParams: URLSearchParams;
-}
-
-interface Body {
-  readonly headers: Headers;
-  /** The whole content, not a stream. */
-  readonly body: string | Uint8Array | null;
-  bytes(): Promise<Uint8Array>;
-  arrayBuffer(): Promise<ArrayBuffer>;
-  text(): Promise<string>;
-  json(): Promise<any>;
-  blob(): Promise<Blob>;
-  formData(): Promise<FormData>;
-}
-
-interface RequestInit {
-  method?: string;
-  headers?: Pairs;
-  body?: BodyInit;
-  redirect?: "follow" | "manual" | "error";
-  signal?: AbortSignal;
-}
-
-interface Request extends Body {}
-declare class Request {
-  constructor(input: string | URL | Request, init?: RequestInit);
-  readonly url: string;
-  readonly method: string;
-  clone(): Request;
+/** The first goes into the response, and the second is the script's side. */
+declare class WebSocketPair {
+  0: object;
+  1: WebSocket;
 }
 
 interface ResponseInit {
-  status?: number;
-  headers?: Pairs;
-}
-
-interface Response extends Body {}
-declare class Response {
-  static json(value: unknown, init?: ResponseInit): Response;
-  static redirect(location: string | URL, status?: number): Response;
-  constructor(body?: BodyInit, init?: ResponseInit);
-  readonly status: number;
-  /** Empty for a response of `fetch`. */
-  readonly statusText: string;
-  readonly ok: boolean;
-  readonly url: string;
-  readonly redirected: boolean;
-  clone(): Response;
-}
-
-declare class AbortSignal {
-  static timeout(milliseconds: number): AbortSignal;
-  private constructor();
-  readonly aborted: boolean;
-  readonly reason: any;
-  throwIfAborted(): void;
-  addEventListener(type: "abort", listener: () => void): void;
-  removeEventListener(type: "abort", listener: () => void): void;
-}
-
-declare class AbortController {
-  readonly signal: AbortSignal;
-  abort(reason?: unknown): void;
+  webSocket?: object | null;
 }

@@ -3,13 +3,12 @@
 use std::io;
 use std::time::Instant;
 
-use log::{info, warn};
+use log::{error, info, warn};
 
 use super::failures::Failures;
-use super::{App, unix_time};
-use crate::engine::Plain;
+use super::{App, Call, requests, unix_time};
+use crate::engine::{Mode, Plain};
 use crate::exports::Exports;
-use crate::http;
 use crate::versions::Blame;
 
 impl App {
@@ -25,6 +24,10 @@ impl App {
         };
         match prepared {
             Ok(exports) => self.accept(exports, now)?,
+            Err((_, why)) if self.limits.mode == Mode::Project => {
+                error!(target: "js", "{why}");
+                self.exit_code = Some(1);
+            }
             Err((blame, why)) => self.versions.reject(&why, blame, now),
         }
         Ok(())
@@ -33,7 +36,7 @@ impl App {
     /// Whose fault it is that the candidate's top level has failed with this error.
     fn blame(&self, error: &str) -> Blame {
         let Some(candidate) = &self.versions.candidate else { return Blame::Files };
-        let is_waiting = self.fetches.iter().any(|(version, ..)| *version == candidate.id);
+        let is_waiting = self.channels.is_opening(candidate.id);
         let has_timed_out = error.contains("SAMPAN_JS_TIMEOUT");
         let obstacle = if is_waiting && has_timed_out { Some(Blame::Peer) } else { self.load_obstacle };
         // A mistyped name is the script's fault, also after a request has failed.
@@ -68,7 +71,7 @@ impl App {
                 )
             };
             // A server that has stopped listening may still have responses to send.
-            let server = self.server.get_or_insert_with(|| http::server(&self.limits));
+            let server = self.server.get_or_insert_with(|| requests::server(&self.limits));
             if server.listeners.is_empty() {
                 server.listeners = sampan_http::listen(None, self.port).map_err(failed)?;
             }
@@ -79,6 +82,10 @@ impl App {
     fn read_exports(&mut self, values: Vec<Plain>) -> Result<Exports, String> {
         let source = self.versions.candidate.as_ref().ok_or("no version is loading")?.script.source();
         let exports = Exports::read(values, &source, &self.versions.zones, unix_time().as_secs())?;
+        // Such a project would end at once, as a job that has succeeded.
+        if self.limits.mode == Mode::Project && !exports.has_handlers() {
+            exports.check_spelling()?;
+        }
         // Version 0.5 ran scripts with such an export, so only an edit that brings one into a running script is refused.
         if let Err(mistake) = exports.check_spelling()
             && self.versions.current.is_some()
@@ -106,6 +113,7 @@ impl App {
     }
 
     fn accept(&mut self, exports: Exports, now: Instant) -> io::Result<()> {
+        self.call(Call::Stop, "stop", vec![Plain::flag(false)]);
         let is_edit = self.versions.accept(now);
         self.log_exports(&exports);
         let earlier = |expression: &String| {
@@ -123,7 +131,7 @@ impl App {
         if let Some(broker) = &mut self.broker {
             broker.received = 0;
         }
-        if self.volume.is_some() || !self.exports.filters.is_empty() {
+        if (self.volume.is_some() && self.limits.mode == Mode::Script) || !self.exports.filters.is_empty() {
             self.declare_data();
         }
         if !self.exports.has_http
@@ -139,6 +147,10 @@ impl App {
     }
 
     fn log_exports(&self, exports: &Exports) {
+        // A project's log is its own, and its exports may be for its tests.
+        if self.limits.mode == Mode::Project {
+            return;
+        }
         let filters = exports.filters.len();
         let schedules = exports.schedules.len();
         let http = if exports.has_http { format!("port {}", self.port) } else { "none".to_owned() };
@@ -146,7 +158,7 @@ impl App {
         for name in &exports.unknown {
             warn!(target: "js", "the export {name:?} is not a handler, and is ignored: expected messages, schedules, http, will or birth");
         }
-        if filters + schedules == 0 && !exports.has_http {
+        if !exports.has_handlers() {
             warn!(target: "js", "the script exports no handler: expected messages, schedules or http");
         }
     }

@@ -3,6 +3,7 @@
 
 mod failures;
 mod loading;
+mod requests;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,21 +16,28 @@ use sampan_guest::mqtt::Message;
 use sampan_guest::mqtt::wire::topic;
 use sampan_guest::problems::{self, Cause, Problem, Reporter};
 use sampan_guest::{readiness, shutdown};
+use sampan_http::{ConnectionId, Server};
 
 use self::failures::{CallKind, Failures};
 use crate::broker::{Attempt, Broker, Outcome};
+use crate::channels::{Channels, Completion, Key};
 use crate::deadline::running_time;
-use crate::engine::{Action, Arguments, CallId, Limits, Operation, Plain};
+use crate::engine::{Action, CallId, Limits, Mode, Operation, Plain};
 use crate::exports::Exports;
-use crate::http::{ConnectionId, Fetch, FetchError, Request, Response, Server};
 use crate::node;
 use crate::settings::{FALLBACK_DIRECTORY, Settings};
 use crate::versions::{Blame, Versions};
 
 /// The most calls for messages that one turn starts.
 const BATCH: usize = 64;
+/// The longest time for which it starts them.
+const BATCH_TIME: Duration = Duration::from_millis(500);
+/// The most times that one turn lets scripts go on after operations on channels that have ended at once.
+const MAX_ROUNDS: usize = 16;
 /// The part of the grace period that is kept for the broker.
 const CLOSING_TIME: Duration = Duration::from_secs(3);
+/// The exit code of a job that was stopped before its end, as after SIGTERM.
+const TERMINATED: u8 = 143;
 /// How often the problems are collected.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -44,10 +52,13 @@ enum Call {
     Schedule(String),
     /// `line` has the method and the path, for the log.
     Request {
+        channel: Key,
         connection: ConnectionId,
         line: String,
         is_probe: bool,
     },
+    /// A version that is about to end finishes its streams.
+    Stop,
 }
 
 pub struct App {
@@ -59,8 +70,9 @@ pub struct App {
     due: Vec<Option<u64>>,
     calls: BTreeMap<CallId, Call>,
     last_call: u64,
-    /// Each with its version.
-    fetches: Vec<(CallId, Operation, Fetch)>,
+    channels: Channels,
+    /// The code with which the container is to end.
+    exit_code: Option<u8>,
     broker: Option<Broker>,
     server: Option<Server>,
     is_ready: bool,
@@ -81,7 +93,9 @@ impl App {
         if let Err(why) = &zones.local {
             error!(target: "js", "{why}");
         }
-        let backup = volume.as_ref().map(|volume| volume.join("last-valid"));
+        // A project that does not load must fail its rollout, and the previous image is its last valid version.
+        let backup =
+            volume.as_ref().filter(|_| limits.mode == Mode::Script).map(|volume| volume.join("last-valid"));
         Ok(Self {
             limits,
             port,
@@ -90,7 +104,8 @@ impl App {
             due: Vec::new(),
             calls: BTreeMap::new(),
             last_call: 0,
-            fetches: Vec::new(),
+            channels: Channels::new(limits),
+            exit_code: None,
             broker: broker.map(Broker::open).transpose()?,
             server: None,
             is_ready: false,
@@ -103,18 +118,35 @@ impl App {
         })
     }
 
-    /// Runs until the container must stop, and then lets the calls in progress finish.
-    pub fn run(mut self) -> io::Result<()> {
+    /// Runs until the container must stop, and then lets the calls in progress finish. Returns the exit code.
+    pub fn run(mut self) -> io::Result<u8> {
         let stop = shutdown::subscribe();
         while !shutdown::requested() {
             self.start_calls();
             self.advance()?;
+            self.end_finished_job();
+            if self.exit_code.is_some() {
+                break;
+            }
             // A Release must not see the container ready before it sees what is wrong.
             self.report_problems(Instant::now());
             self.report_readiness();
             let time = self.time_to_next_start();
             self.wait(time, stop.as_ref());
         }
+        let code = match self.exit_code {
+            Some(code) => code,
+            None => self.drain()?,
+        };
+        let closing = shutdown::grace_left().map_or(CLOSING_TIME, |grace| CLOSING_TIME.min(grace / 2));
+        self.broker.into_iter().for_each(|broker| broker.close(closing));
+        Ok(code)
+    }
+
+    /// Lets the calls in progress finish, and returns the exit code.
+    fn drain(&mut self) -> io::Result<u8> {
+        let unfinished = if self.is_job() { TERMINATED } else { 0 };
+        self.call(Call::Stop, "stop", vec![Plain::flag(true)]);
         self.server.iter_mut().for_each(|server| server.listeners.clear());
         let grace = shutdown::grace_left().unwrap_or_default();
         let (closing, now) = (CLOSING_TIME.min(grace / 3), Instant::now());
@@ -123,13 +155,34 @@ impl App {
             self.advance()?;
             let is_done = self.calls.is_empty() && !self.server.as_ref().is_some_and(Server::is_writing);
             let time = deadline.saturating_duration_since(Instant::now());
-            if is_done || time.is_zero() {
-                break;
+            if is_done || time.is_zero() || self.exit_code.is_some() {
+                return Ok(self.exit_code.unwrap_or(unfinished));
             }
             self.wait(time, None);
         }
-        self.broker.into_iter().for_each(|broker| broker.close(closing));
-        Ok(())
+    }
+
+    /// Whether it is a project that has no handlers, or has not loaded yet. Such a one ends with its work, or at an uncaught error.
+    fn is_job(&self) -> bool {
+        self.limits.mode == Mode::Project && !self.exports.has_handlers()
+    }
+
+    fn end_finished_job(&mut self) {
+        // Its success must not count before the broker has its messages.
+        let is_waiting = self.broker.as_ref().is_some_and(Broker::has_backlog);
+        if !self.is_job()
+            || self.exit_code.is_some()
+            || is_waiting
+            || !self.versions.all().all(|version| version.script.has_no_work())
+        {
+            return;
+        }
+        if self.versions.working().is_some() {
+            self.call(Call::Stop, "exit", Vec::new());
+        } else {
+            error!(target: "js", "the program waits for a promise that nothing can resolve");
+            self.exit_code = Some(1);
+        }
     }
 
     fn start_calls(&mut self) {
@@ -141,24 +194,7 @@ impl App {
         }
         self.start_schedules();
         self.start_messages(now);
-        for (connection, request) in
-            self.server.as_mut().map(|server| server.receive(running_time())).unwrap_or_default()
-        {
-            // The query may contain secrets.
-            let line = format!("{} {}", request.method, request.path());
-            let call = Call::Request { connection, line, is_probe: is_probe(&request) };
-            let Request { method, host, target, headers, body } = request;
-            let url = format!("http://{host}{target}");
-            if self.exports.has_http && self.versions.working().is_some() {
-                self.call(
-                    call,
-                    "http",
-                    vec![Plain::Text(method), Plain::Text(url), Plain::pairs(&headers), Plain::Bytes(body)],
-                );
-            } else if let Some(server) = &mut self.server {
-                server.respond(connection, Response::plain(503), running_time());
-            }
-        }
+        self.start_requests();
     }
 
     fn start_schedules(&mut self) {
@@ -198,7 +234,7 @@ impl App {
                 [Plain::Texts(filters)].into_iter().chain(Plain::message(message)).collect(),
             );
             // Slow handlers must not keep the loop from the broker's pings and from clients.
-            if now.elapsed() > self.limits.busy_timeout / 4 {
+            if now.elapsed() > BATCH_TIME.min(self.limits.busy_timeout / 4) {
                 return;
             }
         }
@@ -214,78 +250,102 @@ impl App {
 
     /// Moves the calls in progress on.
     fn advance(&mut self) -> io::Result<()> {
-        self.advance_fetches();
-        let (mut operations, mut messages, mut finished) = (Vec::new(), Vec::new(), Vec::new());
-        let candidate = self.versions.candidate.as_ref().map(|version| version.id);
-        for version in self.versions.all() {
-            version.script.tick(Instant::now());
-            for action in version.script.take_actions() {
-                match action {
-                    Action::Finish(call, result) => finished.push((call, result)),
-                    Action::Publish(operation, message) => {
-                        operations.push((version.id, operation));
-                        messages.push(message);
-                    }
-                    Action::Fetch(operation, request) => {
-                        match Fetch::start(request, self.limits.call_timeout) {
-                            Ok(fetch) => self.fetches.push((version.id, operation, fetch)),
-                            Err(why) => version.script.complete(operation, Err(why)),
-                        }
-                    }
-                    Action::Cancel(operation) => {
-                        self.failures.peer_missed = Some(Instant::now());
-                        if Some(version.id) == candidate {
-                            // A top level aborts a request when it takes too long.
-                            self.load_obstacle = Some(Blame::Peer);
-                        }
-                        self.fetches.retain(|other| (other.0, other.1) != (version.id, operation))
-                    }
-                    Action::Uncaught(why) => error!(target: "js", "uncaught error: {why}"),
-                }
+        self.channels.advance();
+        self.complete_operations();
+        let now = Instant::now();
+        self.versions.all().for_each(|version| version.script.tick(now));
+        for _ in 0..MAX_ROUNDS {
+            // Each round with messages takes a sync.
+            let has_published = self.perform_actions()?;
+            if !self.complete_operations() || has_published {
+                break;
             }
         }
-        let stored = self.publish(&messages);
-        if stored.is_err() && operations.iter().any(|(version, _)| Some(*version) == candidate) {
-            self.load_obstacle = Some(Blame::Outbox);
+        if self.is_job()
+            && self.versions.current.as_ref().is_some_and(|version| version.script.failure.is_some())
+        {
+            // A job must not begin anew within its container.
+            self.exit_code = Some(1);
         }
-        for (call, result) in finished {
-            self.finish(call, result)?;
-        }
-        for (version, operation) in operations {
-            self.complete(version, operation, stored.clone().map(|()| Vec::new()));
-        }
-        self.versions.clean_up(Instant::now());
-        self.fetches.retain(|(id, ..)| self.versions.all().any(|version| version.id == *id));
+        self.versions.clean_up(now);
+        self.channels.retain(&self.versions.all().map(|version| version.id).collect::<Vec<_>>());
         self.server.iter_mut().for_each(|server| server.send(running_time()));
         Ok(())
     }
 
-    fn advance_fetches(&mut self) {
-        // One response may have the largest size, and all together twice that.
-        let limit = self.limits.body_bytes();
-        let mut total: usize = self.fetches.iter().map(|(.., fetch)| fetch.received()).sum();
-        for (version, operation, mut fetch) in std::mem::take(&mut self.fetches) {
-            total -= fetch.received();
-            match fetch.advance(limit.min((2 * limit).saturating_sub(total))).transpose() {
-                None => {
-                    total += fetch.received();
-                    self.fetches.push((version, operation, fetch));
-                }
-                Some(result) => {
-                    let values = |Response { status, headers, body }| {
-                        vec![Plain::Number(status.into()), Plain::pairs(&headers), Plain::Bytes(body)]
-                    };
-                    let candidate = self.versions.candidate.as_ref().map(|candidate| candidate.id);
-                    if is_outage(&result) {
-                        self.failures.peer_missed = Some(Instant::now());
-                        if candidate == Some(version) {
-                            self.load_obstacle = Some(Blame::Peer);
-                        }
-                    }
-                    let result = result.map_err(|(FetchError::Outage(why) | FetchError::Refused(why))| why);
-                    self.complete(version, operation, result.map(values));
+    /// Carries out what the scripts have asked for. Returns whether they have published anything.
+    fn perform_actions(&mut self) -> io::Result<bool> {
+        let mut operations = Vec::new();
+        let mut messages = Vec::new();
+        let mut others = Vec::new();
+        for version in self.versions.all() {
+            for action in version.script.take_actions() {
+                if let Action::Publish(operation, message) = action {
+                    operations.push((version.id, operation));
+                    messages.push(message);
+                } else {
+                    others.push((version.id, action));
                 }
             }
+        }
+        // No call ends, and no response is sent, before its messages are stored.
+        let stored = self.publish(&messages);
+        if stored.is_err() && operations.iter().any(|(version, _)| self.is_candidate(*version)) {
+            self.load_obstacle = Some(Blame::Outbox);
+        }
+        for (version, action) in others {
+            self.perform(version, action)?;
+        }
+        for (version, operation) in operations {
+            self.complete(version, operation, stored.clone().map(|()| Vec::new()));
+        }
+        Ok(!messages.is_empty())
+    }
+
+    fn perform(&mut self, version: CallId, action: Action) -> io::Result<()> {
+        match action {
+            Action::Finish(call, result) => self.finish(call, result)?,
+            Action::Io(operation, number, io) => self.start_io(Key(version, number), operation, io),
+            Action::Close(number) => {
+                // A script aborts a request when it takes too long.
+                if self.channels.awaits_server(Key(version, number)) {
+                    self.note_outage(version);
+                }
+                self.channels.close(Key(version, number));
+            }
+            Action::Exit(code) => _ = self.exit_code.get_or_insert(code),
+            Action::Uncaught(why) => {
+                error!(target: "js", "uncaught error: {why}");
+                if self.is_job() {
+                    self.exit_code = Some(1);
+                }
+            }
+            Action::Publish(..) => {}
+        }
+        Ok(())
+    }
+
+    /// Tells the scripts of the operations on channels that have ended. Returns whether there were any.
+    fn complete_operations(&mut self) -> bool {
+        let completed = self.channels.take_completed();
+        let is_any = !completed.is_empty();
+        for Completion { version, operation, result, is_outage } in completed {
+            if is_outage {
+                self.note_outage(version);
+            }
+            self.complete(version, operation, result);
+        }
+        is_any
+    }
+
+    fn is_candidate(&self, version: CallId) -> bool {
+        self.versions.candidate.as_ref().is_some_and(|candidate| candidate.id == version)
+    }
+
+    fn note_outage(&mut self, version: CallId) {
+        self.failures.peer_missed = Some(Instant::now());
+        if self.is_candidate(version) {
+            self.load_obstacle = Some(Blame::Peer);
         }
     }
 
@@ -331,27 +391,23 @@ impl App {
                     broker.end(&attempt, outcome, now);
                 }
             }
-            (Some(Call::Request { connection, line, is_probe }), result) => {
-                let response = result.and_then(read_response).unwrap_or_else(|why| {
-                    error!(target: "js", "the handler for {line} failed: {why}");
-                    Response::plain(500)
-                });
-                match response.status {
+            (Some(Call::Request { channel, connection, line, is_probe }), result) => {
+                match self.respond(channel, connection, &line, result) {
                     _ if is_probe => {}
                     500.. => self.failures.fail(CallKind::Request, now),
                     400.. => {}
                     _ => self.failures.succeed(CallKind::Request),
                 }
-                if let Some(server) = &mut self.server {
-                    server.respond(connection, response, running_time());
-                }
+            }
+            (Some(Call::Stop), Err(why)) => {
+                error!(target: "js", "the script has not stopped in good order: {why}")
             }
             (Some(Call::Schedule(expression)), Err(why)) => {
                 error!(target: "js", "the handler for \"{expression}\" failed: {why}");
                 self.failures.fail(CallKind::Schedule, now);
             }
             (Some(Call::Schedule(_)), Ok(_)) => self.failures.succeed(CallKind::Schedule),
-            (None, _) => {}
+            (Some(Call::Stop) | None, _) => {}
         }
         Ok(())
     }
@@ -417,41 +473,21 @@ impl App {
     fn wait(&mut self, time: Duration, stop: Option<&sampan_guest::net::Pollable>) {
         let now = Instant::now();
         let ticks = self.versions.all().filter_map(|version| version.script.next_tick(now));
-        let deadlines = ticks.chain(self.fetches.iter().map(|(.., fetch)| fetch.deadline.instant()));
+        let deadlines = ticks.chain(self.channels.next_time(now));
         let time = deadlines.map(|at| at.saturating_duration_since(now)).fold(time, Duration::min);
         let mut events = self.server.as_ref().map(Server::events).unwrap_or_default();
-        self.fetches.iter().for_each(|(.., fetch)| fetch.add_events(&mut events));
+        self.channels.add_events(&mut events);
         let events: Vec<_> = events.iter().chain(stop).collect();
         // The session's messages are best left at the broker until the first version has loaded. But a top level that
-        // publishes may never load unless the outbox is emptied first.
+        // publishes may never load unless the outbox is emptied first, and a job may be nothing but its top level.
+        let is_due = |broker: &Broker| {
+            broker.has_outbox_failed || (self.limits.mode == Mode::Project && broker.has_backlog())
+        };
         match &mut self.broker {
-            Some(broker) if self.versions.has_loaded || broker.has_outbox_failed => {
-                broker.wait(time, &events)
-            }
+            Some(broker) if self.versions.has_loaded || is_due(broker) => broker.wait(time, &events),
             _ => node::wait(time, &events),
         }
     }
-}
-
-fn is_probe(request: &Request) -> bool {
-    request
-        .headers
-        .iter()
-        .any(|(name, value)| name.eq_ignore_ascii_case("user-agent") && value.starts_with("kube-probe"))
-}
-
-/// Whether the end of a request shows that its server is away, overloaded or starting.
-fn is_outage(result: &Result<Response, FetchError>) -> bool {
-    match result {
-        Ok(response) => matches!(response.status, 408 | 429 | 500..),
-        Err(error) => matches!(error, FetchError::Outage(_)),
-    }
-}
-
-fn read_response(values: Vec<Plain>) -> Result<Response, String> {
-    let mut values = Arguments(values.into_iter());
-    let status = u16::try_from(values.integer()?).ok().filter(|status| (200..600).contains(status));
-    Ok(Response { status: status.ok_or("invalid status")?, headers: values.pairs()?, body: values.bytes()? })
 }
 
 fn unix_time() -> Duration {

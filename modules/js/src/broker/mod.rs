@@ -388,6 +388,11 @@ impl Broker {
         }
     }
 
+    /// Whether published messages wait for the broker.
+    pub fn has_backlog(&self) -> bool {
+        self.client.backlog() > 0
+    }
+
     /// Acknowledges the finished messages whose results the broker has.
     fn acknowledge(&mut self) {
         let count = self.finished.len();

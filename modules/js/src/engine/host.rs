@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -13,12 +14,14 @@ use sampan_guest::mqtt::wire::Packet;
 use sampan_guest::problems::{Cause, Problem};
 use sampan_guest::{Store, config};
 
+use super::codec::Codecs;
 use super::heap::Usage;
+use super::operations::{Operations, Pending};
 use super::sqlite::Databases;
 use super::value::{Arguments, Plain};
-use super::{Action, CallId, Limits, Operation, crypto};
+use super::{Action, CallId, Limits, Mode, Operation, crypto, url};
+use crate::channels::Io;
 use crate::deadline::Deadline;
-use crate::http::Outgoing;
 use crate::packed;
 use crate::source::Source;
 use crate::zone::{self, Zones};
@@ -29,14 +32,14 @@ const LIBRARIES: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/libraries"));
 const MAX_LOG_BYTES: usize = 8 << 10;
 /// The longest delay of a timer, as in browsers.
 const MAX_DELAY_MILLIS: f64 = i32::MAX as f64;
+/// See [`Host::excuse`].
+const LONG_STATEMENT: Duration = Duration::from_millis(100);
 /// What a message costs in memory beside its packet.
 const MESSAGE_OVERHEAD: usize = 128;
 /// The most problems of a script. The node keeps 16, and the container's own must fit too.
 const MAX_PROBLEMS: usize = 8;
 /// The node keeps so much of a problem's message.
 const MAX_PROBLEM_BYTES: usize = 1024;
-/// The most random bytes of one call, as in browsers.
-const MAX_RANDOM_BYTES: i64 = 65_536;
 
 /// The state that the engine shares with the functions that JavaScript calls.
 pub struct Host {
@@ -46,11 +49,18 @@ pub struct Host {
     pub heap: Rc<Usage>,
     /// When the running code is interrupted.
     pub deadline: Cell<Deadline>,
+    /// By how much long statements have moved that deadline.
+    pub excused: Cell<Duration>,
     pub is_interrupted: Cell<bool>,
     /// The call for which the code runs: the one that has started the operation that has woken it.
     pub current: Cell<Option<CallId>>,
     pub has_used_surroundings: Cell<bool>,
     pub databases: RefCell<Databases>,
+    pub codecs: RefCell<Codecs>,
+    /// The call of a project's top level, which has no time limits.
+    pub load: Cell<Option<CallId>>,
+    /// Whether the script has ended the container. None of its code runs any more.
+    pub has_exited: Cell<bool>,
     pub state: RefCell<State>,
 }
 
@@ -61,16 +71,10 @@ pub struct State {
     pub published: usize,
     /// The deadlines of the calls in progress.
     pub calls: BTreeMap<CallId, Deadline>,
-    pub operations: BTreeMap<Operation, Pending>,
+    pub operations: Operations,
     /// Rejected promises without a handler so far: a hash of each, and its error.
     pub rejections: Vec<(u64, String)>,
     pub problems: Vec<Problem>,
-}
-
-pub struct Pending {
-    pub owner: Option<CallId>,
-    /// When it ends, if it is a timer.
-    pub due: Option<Instant>,
 }
 
 impl Host {
@@ -78,6 +82,7 @@ impl Host {
         let throw = |why: String| Exception::throw_type(ctx, &why);
         let Some((name, values)) = values.split_first() else { return Plain::Undefined.into_js(ctx) };
         let result = match (name.get::<String>()?.as_str(), values) {
+            _ if self.has_exited.get() => Plain::Undefined,
             ("library", [name]) => return library(ctx, &name.get::<String>()?),
             ("describe", [error]) => Plain::Text(self.describe(error)),
             ("fail", [call, error]) => {
@@ -85,7 +90,7 @@ impl Host {
                 Plain::Undefined
             }
             (name, values) => {
-                let is_kept = matches!(name, "publish" | "fetch" | "set" | "execute" | "succeed");
+                let is_kept = matches!(name, "publish" | "io" | "set" | "execute" | "succeed");
                 let max_bytes = if is_kept { self.limits.body_bytes() } else { self.limits.heap_bytes / 2 };
                 let values: Result<Vec<_>, _> =
                     values.iter().map(|value| Plain::read(value, max_bytes)).collect();
@@ -105,9 +110,22 @@ impl Host {
                     .map_err(|_| "invalid UTF-8".into());
             }
             "succeed" => self.finish(CallId(arguments.integer()? as u64), Ok(arguments.0.collect())),
-            "timer" | "cancel" | "publish" | "fetch" => self.operate(name, arguments)?,
-            "isUtc" => return Ok(Plain::Number(u8::from(self.zones.is_utc()).into())),
-            "maxBytes" => return Ok(Plain::Number(self.limits.body_bytes() as f64)),
+            "timer" | "cancel" | "hold" | "publish" | "io" => self.operate(name, arguments)?,
+            "close" => self.state.borrow_mut().actions.push(Action::Close(arguments.integer()?)),
+            "url" => return url::parts(arguments),
+            "codec" => return self.codecs.borrow_mut().run(arguments, &self.heap),
+            "isUtc" => return Ok(Plain::flag(self.zones.is_utc())),
+            "isProject" => return Ok(Plain::flag(self.limits.mode == Mode::Project)),
+            "limits" => {
+                let limits = &self.limits;
+                let all =
+                    [limits.heap_bytes, limits.body_bytes(), limits.whole_bytes(), limits.unstreamed_bytes()];
+                return Ok(Plain::List(all.map(|bytes| Plain::Number(bytes as f64)).into()));
+            }
+            "exit" => {
+                self.state.borrow_mut().actions.push(Action::Exit(arguments.integer()? as u8));
+                self.has_exited.set(true);
+            }
             "rollBack" => self.databases.borrow_mut().roll_back(&arguments.text()?),
             // The statement has run, so its rows are not withheld for lack of time.
             "readRows" => {
@@ -117,22 +135,25 @@ impl Host {
             "closeRows" => self.databases.borrow_mut().close(arguments.integer()?),
             // QuickJS checks the time only after thousands of steps, which is long if each of them waits for the disk.
             _ if self.deadline.get().has_passed(Instant::now()) => return Err(self.limits.busy_error()),
-            "log" => log(&arguments.text()?, arguments.text()?),
+            "log" => self.log(&arguments.text()?, arguments.text()?),
+            "environment" => {
+                let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+                return Ok(Plain::Texts(
+                    std::env::vars_os().flat_map(|(name, value)| [text(name), text(value)]).collect(),
+                ));
+            }
+            "file" => {
+                let name = arguments.text()?;
+                let bytes =
+                    self.source.read_at(&name, arguments.integer()? as u64, arguments.integer()? as u64);
+                return bytes.map(Plain::Bytes).map_err(|error| format!("failed to read {name}: {error}"));
+            }
             "offset" => {
                 let time = arguments.number()?;
                 let zone = self.zones.get(arguments.optional(Arguments::text)?.as_deref())?;
                 return Ok(Plain::Number(f64::from(zone::offset_seconds(&zone, time)) * 1000.0));
             }
-            "random" => {
-                let count = arguments.integer()?.clamp(0, MAX_RANDOM_BYTES);
-                return crypto::random(count as usize).map(Plain::Bytes);
-            }
-            "hash" => {
-                let algorithm = arguments.text()?;
-                let data = arguments.bytes()?;
-                let key = arguments.optional(Arguments::bytes)?;
-                return crypto::hash(&algorithm, &data, key.as_deref()).map(Plain::Bytes);
-            }
+            "crypto" => return crypto::run(arguments),
             "report" => self.report(arguments)?,
             "clear" => {
                 let reason = arguments.text()?;
@@ -167,14 +188,35 @@ impl Host {
         // The node may have compiled SQLite meanwhile, which takes minutes on a small one and is not the script's fault.
         self.extend_deadlines(began.instant().elapsed());
         opened?;
+        let began = Deadline::after(Duration::ZERO);
+        let result = Self::run_statement(databases, &database, name, arguments);
+        self.excuse(began.instant().elapsed());
+        result
+    }
+
+    /// A long statement has usually waited for another pod's lock, and must not fail the code after it. Only the short ones count as
+    /// a loop, until the long ones together have taken as long as a call may.
+    fn excuse(&self, time: Duration) {
+        if time >= LONG_STATEMENT && self.excused.get() < self.limits.call_timeout {
+            self.excused.set(self.excused.get() + time);
+            self.deadline.set(self.deadline.get().extended(time));
+        }
+    }
+
+    fn run_statement(
+        databases: &mut Databases,
+        database: &str,
+        name: &str,
+        mut arguments: Arguments,
+    ) -> Result<Plain, String> {
         match name {
             "query" => {
                 let statement = arguments.text()?;
                 let max_bytes = arguments.number()? as u64;
-                return databases.query(&database, &statement, max_bytes, arguments.0.collect());
+                return databases.query(database, &statement, max_bytes, arguments.0.collect());
             }
-            "begin" => databases.begin(&database)?,
-            "commit" => databases.commit(&database)?,
+            "begin" => databases.begin(database)?,
+            "commit" => databases.commit(database)?,
             _ => {}
         }
         Ok(Plain::Undefined)
@@ -225,9 +267,11 @@ impl Host {
                 )
             }
             "cancel" => {
-                if state.operations.remove(&operation).is_some_and(|pending| pending.due.is_none()) {
-                    state.actions.push(Action::Cancel(operation));
-                }
+                state.operations.remove(operation);
+                return Ok(());
+            }
+            "hold" => {
+                state.operations.hold(operation, arguments.integer()? != 0);
                 return Ok(());
             }
             "publish" if !self.limits.has_broker => {
@@ -248,15 +292,27 @@ impl Host {
             }
             _ => {
                 self.has_used_surroundings.set(true);
-                let (method, scheme, host) = (arguments.text()?, arguments.text()?, arguments.text()?);
-                let (path, headers, body) = (arguments.text()?, arguments.pairs()?, arguments.bytes()?);
-                state
-                    .actions
-                    .push(Action::Fetch(operation, Outgoing { method, scheme, host, path, headers, body }));
+                let channel = arguments.integer()?;
+                state.actions.push(Action::Io(operation, channel, Io::read(arguments)?));
             }
         }
-        state.operations.insert(operation, Pending { owner: self.current.get(), due });
+        state.operations.insert(operation, Pending { owner: self.current.get(), due, is_held: true });
         Ok(())
+    }
+
+    /// A script's lines are those of the engine's log. A project prints its own as they are, as in Node.js.
+    fn log(&self, level: &str, text: String) {
+        let level = level.parse().unwrap_or(log::Level::Info);
+        let mut text = self.source.map_positions(text);
+        text.truncate(text.floor_char_boundary(MAX_LOG_BYTES));
+        // Nobody could be told that the log has failed.
+        match self.limits.mode {
+            Mode::Script => log::log!(target: "script", level, "{text}"),
+            Mode::Project if level <= log::Level::Warn => {
+                _ = std::io::stderr().write_all((text + "\n").as_bytes())
+            }
+            Mode::Project => _ = std::io::stdout().write_all((text + "\n").as_bytes()),
+        }
     }
 
     /// Ends a call. The error of one that has already ended, by its timeout, is only logged.
@@ -297,12 +353,6 @@ fn library<'js>(ctx: &Ctx<'js>, name: &str) -> rquickjs::Result<Value<'js>> {
     let mut options = EvalOptions::default();
     options.filename = Some(format!("sampan:{name}"));
     ctx.eval_with_options(code, options)
-}
-
-fn log(level: &str, mut text: String) {
-    let level = level.parse().unwrap_or(log::Level::Info);
-    text.truncate(text.floor_char_boundary(MAX_LOG_BYTES));
-    log::log!(target: "script", level, "{text}");
 }
 
 fn use_store(name: &str, mut arguments: Arguments) -> Result<Plain, String> {

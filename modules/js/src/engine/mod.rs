@@ -4,13 +4,18 @@
 //! Each runtime has its own allocator and deadline. The globals of the web are JavaScript that is compiled at first
 //! use: as Rust, they would add to what a small node must compile.
 
+mod codec;
 mod crypto;
 mod heap;
 mod host;
 mod imports;
+mod operations;
 mod sqlite;
 #[cfg(test)]
-mod tests;
+mod stream_tests;
+#[cfg(test)]
+pub mod tests;
+mod url;
 mod value;
 #[cfg(test)]
 mod web_tests;
@@ -30,14 +35,15 @@ use self::heap::{Heap, Usage};
 use self::host::{Host, library_code};
 use self::imports::{BUILT_IN, Imports};
 pub use self::value::{Arguments, Plain};
+use crate::channels::Io;
 use crate::deadline::Deadline;
-use crate::http::Outgoing;
 use crate::source::Source;
 use crate::zone::Zones;
 
-/// QuickJS measures the stack in linear memory. The node's own stack of 512 KiB grows several times as fast, and its
-/// overflow would end the container. Unoptimised native code has far larger frames.
-const STACK_BYTES: usize = if cfg!(target_os = "wasi") { 64 << 10 } else { 1 << 20 };
+/// The most timers that one turn of the event loop runs.
+const MAX_TIMERS_PER_TURN: usize = 64;
+/// The time limit of a project's top level, which may be all of a job.
+const FOR_EVER: Duration = Duration::from_secs(1 << 30);
 /// The most unhandled rejections that are reported for one turn of the event loop.
 const MAX_REJECTIONS: usize = 16;
 /// The growth of the heap after which QuickJS first collects cycles.
@@ -60,15 +66,30 @@ pub struct Operation(u64);
 pub enum Action {
     Finish(CallId, Result<Vec<Plain>, String>),
     Publish(Operation, Message),
-    Fetch(Operation, Outgoing),
-    Cancel(Operation),
+    /// Each has the script's number of a channel.
+    Io(Operation, i64, Io),
+    Close(i64),
+    /// The container is to end with this code.
+    Exit(u8),
     /// An error that belongs to no call in progress.
     Uncaught(String),
 }
 
+/// Where the code comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// From a ConfigMap. Edits replace it, and no mistake ends the container.
+    Script,
+    /// From the image. It ends the container as a program of Node.js would.
+    Project,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
+    pub mode: Mode,
     pub heap_bytes: usize,
+    /// What QuickJS may take of the stack in linear memory.
+    pub stack_bytes: usize,
     pub call_timeout: Duration,
     /// How long code may run without returning to the event loop.
     pub busy_timeout: Duration,
@@ -85,9 +106,19 @@ pub struct Script {
 }
 
 impl Limits {
-    /// The largest message, body or stored value.
+    /// The largest message or stored value.
     pub fn body_bytes(&self) -> usize {
         (self.heap_bytes / 8).min(16 << 20)
+    }
+
+    /// The largest body that a script can read at once.
+    fn whole_bytes(&self) -> usize {
+        self.heap_bytes / if self.mode == Mode::Project { 4 } else { 8 }
+    }
+
+    /// The largest body that is passed on in one piece, and so waits outside the heap for a slow peer.
+    pub fn unstreamed_bytes(&self) -> usize {
+        self.body_bytes().min(192 << 10)
     }
 
     fn busy_error(&self) -> String {
@@ -101,7 +132,7 @@ impl Script {
     pub fn new(source: Rc<Source>, limits: Limits, zones: Rc<Zones>) -> rquickjs::Result<Self> {
         let heap = Rc::new(Usage { limit: Cell::new(usize::MAX), ..Usage::default() });
         let runtime = Runtime::new_with_alloc(Heap(heap.clone()))?;
-        runtime.set_max_stack_size(STACK_BYTES);
+        runtime.set_max_stack_size(limits.stack_bytes);
         runtime.set_loader(Imports(source.clone()), Imports(source.clone()));
         let host = Rc::new(Host {
             source,
@@ -109,10 +140,14 @@ impl Script {
             zones,
             heap,
             deadline: Cell::new(Deadline::after(Duration::ZERO)),
+            excused: Cell::default(),
             is_interrupted: Cell::default(),
             current: Cell::default(),
             has_used_surroundings: Cell::default(),
             databases: Default::default(),
+            codecs: Default::default(),
+            load: Cell::default(),
+            has_exited: Cell::default(),
             state: Default::default(),
         });
         let context = Context::full(&runtime)?;
@@ -121,7 +156,7 @@ impl Script {
         runtime.set_interrupt_handler(Some(Box::new(move || {
             let is_late = watched.deadline.get().has_passed(Instant::now());
             watched.is_interrupted.set(watched.is_interrupted.get() || is_late);
-            is_late
+            is_late || watched.has_exited.get()
         })));
         let tracked = host.clone();
         runtime.set_host_promise_rejection_tracker(Some(Box::new(move |_, promise, error, is_handled| {
@@ -153,15 +188,23 @@ impl Script {
         self.host.heap.limit.set(bytes);
     }
 
+    /// Starts the call that runs the script's files.
+    pub fn load(&mut self, call: CallId, main: String) {
+        self.host.load.set(Some(call).filter(|_| self.host.limits.mode == Mode::Project));
+        self.call(call, "load", vec![Plain::Text(main)]);
+    }
+
     /// Starts a call of a kind that `web/runtime.js` knows. Exactly one [`Action::Finish`] follows.
     pub fn call(&mut self, call: CallId, kind: &str, values: Vec<Plain>) {
-        self.host.state.borrow_mut().calls.insert(call, Deadline::after(self.host.limits.call_timeout));
+        let is_limited = self.host.load.get() != Some(call);
+        let deadline = Deadline::after(if is_limited { self.host.limits.call_timeout } else { FOR_EVER });
+        self.host.state.borrow_mut().calls.insert(call, deadline);
         self.enter(Some(call), kind, call.0, values);
     }
 
     /// Resolves or rejects the promise of an operation.
     pub fn complete(&mut self, operation: Operation, result: Result<Vec<Plain>, String>) {
-        let Some(pending) = self.host.state.borrow_mut().operations.remove(&operation) else { return };
+        let Some(pending) = self.host.state.borrow_mut().operations.remove(operation) else { return };
         let values = match result {
             Ok(values) => [Plain::Undefined].into_iter().chain(values).collect(),
             Err(why) => {
@@ -178,13 +221,18 @@ impl Script {
         );
     }
 
-    /// Runs the earliest timer that is due, and fails the calls whose time is over.
+    /// Runs the timers that are due, and fails the calls whose time is over.
     pub fn tick(&mut self, now: Instant) {
-        if let Some((_, operation)) = self.first_timer().filter(|(due, _)| *due <= now) {
+        for _ in 0..MAX_TIMERS_PER_TURN {
+            let Some((_, operation)) = self.first_timer().filter(|(due, _)| *due <= now) else { break };
             self.complete(operation, Ok(Vec::new()));
+            // Slow timers must not keep the loop from the broker's pings and from clients.
+            if now.elapsed() > GRACE {
+                break;
+            }
         }
-        let timeout = format_duration(self.host.limits.call_timeout);
         self.fail_calls(Some(now), &|| {
+            let timeout = format_duration(self.host.limits.call_timeout);
             format!("the call did not finish within {timeout} (SAMPAN_JS_TIMEOUT)")
         });
     }
@@ -193,14 +241,26 @@ impl Script {
     pub fn next_tick(&self, now: Instant) -> Option<Instant> {
         let state = self.host.state.borrow();
         let actions = (!state.actions.is_empty()).then_some(now);
-        let calls = state.calls.values().map(|deadline| deadline.instant());
-        calls.chain(self.first_timer().map(|(due, _)| due)).chain(actions).min()
+        // Calls have the same time limit, so the oldest ends first. A project's top level has none, but is the only call then.
+        let call = state.calls.values().next().map(|deadline| deadline.instant());
+        call.into_iter().chain(self.first_timer().map(|(due, _)| due)).chain(actions).min()
     }
 
     pub fn take_actions(&mut self) -> Vec<Action> {
         let state = &mut *self.host.state.borrow_mut();
         state.published = 0;
-        std::mem::take(&mut state.actions)
+        let mapped = |action| match action {
+            Action::Finish(call, Err(why)) => Action::Finish(call, Err(self.host.source.map_positions(why))),
+            Action::Uncaught(why) => Action::Uncaught(self.host.source.map_positions(why)),
+            other => other,
+        };
+        std::mem::take(&mut state.actions).into_iter().map(mapped).collect()
+    }
+
+    /// Whether nothing is left that would wake it, except for requests, messages and schedules.
+    pub fn has_no_work(&self) -> bool {
+        let state = self.host.state.borrow();
+        state.actions.is_empty() && !state.operations.is_any_held()
     }
 
     /// Whether no call is in progress, and all actions were taken.
@@ -210,8 +270,7 @@ impl Script {
     }
 
     fn first_timer(&self) -> Option<(Instant, Operation)> {
-        let state = self.host.state.borrow();
-        state.operations.iter().filter_map(|(operation, pending)| Some((pending.due?, *operation))).min()
+        self.host.state.borrow().operations.first_timer()
     }
 
     /// Fails the calls whose deadline is not after `until`, or all.
@@ -226,9 +285,15 @@ impl Script {
 
     /// Runs JavaScript until it has no job left.
     fn enter(&mut self, owner: Option<CallId>, kind: &str, number: u64, values: Vec<Plain>) {
-        if self.failure.is_none() {
+        if self.failure.is_none() && !self.host.has_exited.get() {
             self.host.current.set(owner);
-            self.host.deadline.set(Deadline::after(self.host.limits.busy_timeout));
+            self.host.excused.take();
+            let is_limited = owner.is_none() || owner != self.host.load.get();
+            self.host.deadline.set(Deadline::after(if is_limited {
+                self.host.limits.busy_timeout
+            } else {
+                FOR_EVER
+            }));
             let values =
                 [Plain::Text(kind.to_owned()), Plain::Number(number as f64)].into_iter().chain(values);
             self.failure = self.context.with(|ctx| run(&ctx, &self.host, values.collect())).err();
@@ -237,7 +302,7 @@ impl Script {
             state.actions.extend(state.rejections.drain(..).map(|(_, why)| Action::Uncaught(why)));
         }
         if let Some(why) = self.failure {
-            self.host.state.borrow_mut().operations.clear();
+            self.host.state.borrow_mut().operations = Default::default();
             self.fail_calls(None, &|| why.to_owned());
         }
     }
@@ -272,6 +337,10 @@ fn run(ctx: &Ctx<'_>, host: &Host, values: Vec<Plain>) -> Result<(), &'static st
     loop {
         // The remaining jobs must not write into the transaction of code that was interrupted.
         host.databases.borrow_mut().roll_back_all();
+        if host.has_exited.get() {
+            host.state.borrow_mut().rejections.clear();
+            return Ok(());
+        }
         let why = thrown.map(|error| host.describe(&error));
         let is_interrupted = host.is_interrupted.take();
         if let Some(why) = why.or_else(|| is_interrupted.then(|| host.limits.busy_error())) {

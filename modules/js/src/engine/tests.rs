@@ -6,14 +6,17 @@ use super::*;
 use crate::exports::Exports;
 
 pub const LIMITS: Limits = Limits {
+    mode: Mode::Script,
     heap_bytes: 2 << 20,
+    // Unoptimised native code has far larger frames than the module.
+    stack_bytes: 1 << 20,
     call_timeout: Duration::from_secs(600),
     busy_timeout: Duration::from_secs(600),
     has_broker: true,
 };
-const CALL: CallId = CallId(1);
+pub const CALL: CallId = CallId(1);
 
-fn load(files: &[(&str, &str)], limits: Limits) -> Result<Script, String> {
+pub fn load(files: &[(&str, &str)], limits: Limits) -> Result<Script, String> {
     load_in(None, files, limits)
 }
 
@@ -23,9 +26,12 @@ fn load_in(zone: Option<&str>, files: &[(&str, &str)], limits: Limits) -> Result
     result(&mut script).map(|_| script)
 }
 
+/// The result of the call, after the timers for which it waits no time.
 fn result(script: &mut Script) -> Result<Vec<Plain>, String> {
+    script.tick(Instant::now());
     match script.take_actions().as_slice() {
         [Action::Finish(CALL, result)] => result.clone(),
+        [] if script.first_timer().is_some_and(|(due, _)| due <= Instant::now()) => result(script),
         other => panic!("unexpected actions {other:?}"),
     }
 }
@@ -42,12 +48,12 @@ pub fn console_in(zone: Option<&str>, limits: Limits) -> Script {
     load_in(zone, &[("main.js", main)], limits).unwrap()
 }
 
-fn begin(script: &mut Script, code: &str) {
+pub fn begin(script: &mut Script, code: &str) {
     let [method, url, body] = ["POST", "http://pod/", code].map(|text| Plain::Text(text.into()));
-    script.call(CALL, "http", vec![method, url, Plain::Texts(Vec::new()), body]);
+    script.call(CALL, "http", vec![method, url, Plain::Text(String::new()), body, Plain::Number(-1.0)]);
 }
 
-fn response(script: &mut Script) -> Result<String, String> {
+pub fn response(script: &mut Script) -> Result<String, String> {
     result(script).map(|mut values| Arguments(values.split_off(2).into_iter()).text().unwrap())
 }
 
@@ -239,9 +245,16 @@ fn a_redirect_to_another_host_drops_the_credentials_and_the_body() {
         [("POST a/ 2 1", 303.0, vec!["location".into(), "//b/c?d".into()]), ("GET b/c?d 0 0", 200.0, vec![])]
     {
         let actions = script.take_actions();
-        let [Action::Fetch(operation, sent)] = actions.as_slice() else { panic!("{actions:?}") };
+        let Some(Action::Io(operation, _, Io::Fetch(sent))) = actions.last() else { panic!("{actions:?}") };
         assert_eq!(
-            format!("{} {}{} {} {}", sent.method, sent.host, sent.path, sent.headers.len(), sent.body.len()),
+            format!(
+                "{} {}{} {} {}",
+                sent.method,
+                sent.host,
+                sent.path,
+                sent.headers.len(),
+                sent.body.as_ref().unwrap().len()
+            ),
             expected
         );
         script.complete(
@@ -249,7 +262,9 @@ fn a_redirect_to_another_host_drops_the_credentials_and_the_body() {
             Ok(vec![Plain::Number(status), Plain::Texts(headers), Plain::Bytes(b"ok".into())]),
         );
     }
-    assert_eq!(response(&mut script).unwrap(), "\"ok\"");
+    let actions = script.take_actions();
+    let [Action::Close(_), Action::Finish(_, Ok(values))] = actions.as_slice() else { panic!("{actions:?}") };
+    assert_eq!(values[2], Plain::Text("\"ok\"".into()));
 }
 
 #[test]
@@ -257,9 +272,13 @@ fn requests_beyond_the_limit_wait_and_an_aborted_one_makes_room() {
     let mut script = console(LIMITS);
     let code = "kept.push(new AbortController()); fetch('http://a/', kept[0]).catch(() => {}); for (let n = 0; n < 9; n++) fetch('http://a/'); 1";
     begin(&mut script, code);
-    assert_eq!(script.take_actions().iter().filter(|action| matches!(action, Action::Fetch(..))).count(), 8);
+    let actions = script.take_actions();
+    assert_eq!(actions.iter().filter(|action| matches!(action, Action::Io(..))).count(), 8);
+    let Some(&Action::Io(first, channel, _)) = actions.first() else { panic!("{actions:?}") };
     begin(&mut script, "kept[0].abort()");
-    assert!(matches!(script.take_actions()[..], [Action::Cancel(_), Action::Fetch(..), Action::Finish(..)]));
+    assert_eq!(script.take_actions()[0], Action::Close(channel));
+    script.complete(first, Err("closed".into()));
+    assert!(matches!(script.take_actions().last(), Some(Action::Io(_, _, Io::Fetch(_)))));
 }
 
 #[test]
@@ -279,6 +298,20 @@ fn the_globals_of_the_web_work_as_in_a_browser() {
         ("new TextDecoder().decode(new TextEncoder().encode('\\ufeff€\\ud800').buffer)", "\"€\u{fffd}\""),
         ("[atob('AP8='), btoa('a')]", r#"["\u0000ÿ","YQ=="]"#),
         ("[...new Headers([['B', '1'], ['a', ' 2'], ['b', '3']])]", r#"[["a","2"],["b","1, 3"]]"#),
+        (
+            "const u = new URL('postgres://a:b@db/x'); u.port = 1; [u, u.origin, new URL('data:,a').pathname]",
+            r#"["postgres://a:b@db:1/x","null",",a"]"#,
+        ),
+        (
+            "const d = new TextDecoder(); [d.decode(Uint8Array.of(97, 0xe2, 0x82), { stream: true }), d.decode(Uint8Array.of(0xac))]",
+            r#"["a","€"]"#,
+        ),
+        ("new TextDecoder('latin1').decode(Uint8Array.of(0x80, 0x9f, 0xff))", r#""€Ÿÿ""#),
+        ("new TextEncoder().encodeInto('a€', new Uint8Array(3))", r#"{"read":1,"written":1}"#),
+        (
+            "const c = new AbortController(), s = AbortSignal.any([c.signal]); let n = 0; s.onabort = () => n++; c.abort(7); [n, s.reason]",
+            "[1,7]",
+        ),
         ("new Response(new Uint8Array([91, 49, 93]).subarray(1, 2)).json()", "1"),
     ] {
         assert_eq!(evaluate(&mut script, code).unwrap(), expected, "{code}");

@@ -60,6 +60,19 @@ impl Plain {
         }
     }
 
+    pub fn flag(is_set: bool) -> Self {
+        Self::Number(u8::from(is_set).into())
+    }
+
+    /// The length of a text or of bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Bytes(bytes) => bytes.len(),
+            _ => 0,
+        }
+    }
+
     /// Names and values, alternating.
     pub fn pairs(pairs: &[(String, String)]) -> Self {
         Self::Texts(pairs.iter().flat_map(|(name, value)| [name.clone(), value.clone()]).collect())

@@ -7,6 +7,7 @@ const HELPERS: &str = "
     globalThis.HASHES = ['SHA-1', 'SHA-256', 'SHA-384', 'SHA-512'];
     globalThis.bytes = (text) => new TextEncoder().encode(text);
     globalThis.hex = (buffer) => buffer.byteLength + ':' + new DataView(buffer).getBigUint64(0).toString(16);
+    globalThis.all = (buffer) => new Uint8Array(buffer).toHex();
     globalThis.key = (hash, usages = ['sign', 'verify']) =>
         crypto.subtle.importKey('raw', bytes('key'.repeat(30)), { name: 'HMAC', hash }, false, usages);
     globalThis.thrown = (work) => { try { work(); } catch (error) { return error.name; } };
@@ -16,7 +17,7 @@ const HELPERS: &str = "
     0";
 
 fn check(cases: &[(&str, &str)]) {
-    let mut script = console_in(Some("Europe/Berlin"), LIMITS);
+    let mut script = console_in(Some("Europe/Berlin"), super::Limits { heap_bytes: 8 << 20, ..LIMITS });
     evaluate(&mut script, HELPERS).unwrap();
     for (code, expected) in cases {
         assert_eq!(evaluate(&mut script, code).as_deref(), Ok(*expected), "{code}");
@@ -141,6 +142,107 @@ fn crypto_makes_ids_digests_and_signatures() {
 }
 
 #[test]
+fn crypto_derives_keys_and_encrypts() {
+    check(&[
+        (
+            "crypto.subtle.importKey('raw', bytes('password'), 'PBKDF2', false, ['deriveBits']).then((key) =>
+             crypto.subtle.deriveBits({ name: 'PBKDF2', hash: 'SHA-1', salt: bytes('salt'), iterations: 10001 }, key, 200)).then(all)",
+            r#""450facd14decfafbd72467f46497de55bc03c3614c9ae31c8f""#,
+        ),
+        (
+            "crypto.subtle.importKey('raw', bytes('secret'), 'HKDF', false, ['deriveBits']).then((key) =>
+             crypto.subtle.deriveBits({ name: 'HKDF', hash: 'SHA-256', salt: bytes('salt'), info: bytes('info') }, key, 288)).then(all)",
+            r#""f6d2fcc47cb939deafe3853a1e641a27e6924aff7a63d09cb04ccfffbe4776efdda39ae3""#,
+        ),
+        (
+            "Promise.all([[16, 12], [32, 16]].map(async ([size, nonce]) => {
+                const key = await crypto.subtle.importKey('raw', new Uint8Array(size), 'AES-GCM', false, ['encrypt', 'decrypt']);
+                const how = { name: 'AES-GCM', iv: new Uint8Array(nonce), additionalData: bytes('a') };
+                const sealed = await crypto.subtle.encrypt(how, key, bytes('abc'));
+                const forged = crypto.subtle.decrypt({ ...how, additionalData: bytes('b') }, key, sealed).catch((error) => error.name);
+                return [all(sealed), all(await crypto.subtle.decrypt(how, key, sealed)), await forged];
+             }))",
+            r#"[["62eab9e57a64289ed55719bc1437aac4f1c350","616263","OperationError"],["be31a3b418873fde1ee0349735d62ff3da84df","616263","OperationError"]]"#,
+        ),
+    ]);
+}
+
+#[test]
+fn crypto_reads_the_keys_and_verifies_the_signatures_of_node() {
+    let ecdsa = "(async () => {
+        const [pkcs8, spki, signature] = [
+            'MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQgfe3MGhsZOEGDLfqvUAI43jRvP3odJ7uquCZVtRcw9E2hRANCAAThMBEVsqLeQ5/UgZprHJqkKlepkQCI+EdpSyAGSNVIqZSHwLjFuuCOCYGwyA5DrTzS4RFc7O4eQF/CNPkz99VS',
+            'MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE4TARFbKi3kOf1IGaaxyapCpXqZEAiPhHaUsgBkjVSKmUh8C4xbrgjgmBsMgOQ6080uERXOzuHkBfwjT5M/fVUg==',
+            'V9e4qdRkEUSLmlIOpYqMdDDi9ptTCUXiNFLXWs68ePGbPwe+Hoh78UgziIUS3XWQlfae1wDVbXf/f/WYxcq05g==',
+        ].map((text) => Uint8Array.fromBase64(text));
+        const how = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' }, { subtle } = crypto;
+        const secret = await subtle.importKey('pkcs8', pkcs8, how, true, ['sign']);
+        const known = await subtle.importKey('spki', spki, how, true, ['verify']);
+        const again = await subtle.importKey('jwk', await subtle.exportKey('jwk', secret), how, true, ['sign']);
+        const own = await subtle.sign(how, again, bytes('abc'));
+        return Promise.all([
+            ...[[signature, 'abc'], [signature, 'abd'], [own, 'abc']].map(([given, text]) => subtle.verify(how, known, given, bytes(text))),
+            all(await subtle.exportKey('pkcs8', again)) === all(pkcs8),
+            all(await subtle.exportKey('spki', known)) === all(spki),
+        ]);
+    })()";
+    let generated = "(async () => {
+        const how = { name: 'ECDSA', namedCurve: 'P-384', hash: 'SHA-384' }, { subtle } = crypto;
+        const { publicKey, privateKey } = await subtle.generateKey(how, false, ['sign', 'verify']);
+        const known = await subtle.importKey('jwk', await subtle.exportKey('jwk', publicKey), how, false, ['verify']);
+        const signature = await subtle.sign(how, privateKey, bytes('a'));
+        return [await subtle.verify(how, known, signature, bytes('a')), await subtle.exportKey('jwk', privateKey).catch((error) => error.name)];
+    })()";
+    let rsa = "(async () => {
+        const [spki, ...signatures] = [
+            'MIGfMA0GCSqGSIb3DQEBAQUAA4GNADCBiQKBgQDovVNfznVDtcjCZA6qGOgezsUqq/aTNCkNmEpvzgHtr0XfG5inSW5ob9dWzGh/ZbMMYDyYRkvFt+k7so43S4tSEMkFihe8Qq0J8EMsU0xBKf2OPel0T1RfQRjW/sFVaS4j4KsJ05CsqbEjmTJmm6f2N2uPMjNThx6XvY9Ui+KDDQIDAQAB',
+            'hvWPHzA7IbU48qxKXxSuKR8PC2RL146sJBAtFQ74+vY5fKgONZa67+tmg9IPo225mPI79HfcHXjgJqqxzwI+ePUisOPQgWQUDL6nielImqTQqk7sBLIfIC/XYGQp/x5VWonbb/Ru4BJBNw62t24mJcDq46S6OzBnNmEaf6BP1hc=',
+            'x9m/aZ/gR5lpnVNTVSj1JGDje8LAJt9dRAlQU/IwSmMKfU3es0/53xgYF/f4Yh5AddfR4S6rTf9Cc8+x0Y8usb0yuRJB0vly4yGvzUckQ4XkBuZMLXOBXPcIW12dpYBVnOd8BgLM7YnL3QtWXSMWzs/qo4JmojFPHqPdkoGEyEE=',
+        ].map((text) => Uint8Array.fromBase64(text));
+        const { subtle } = crypto, results = [];
+        for (const name of ['RSASSA-PKCS1-v1_5', 'RSA-PSS']) {
+            const how = { name, hash: 'SHA-256', saltLength: 20 };
+            const jwk = await subtle.exportKey('jwk', await subtle.importKey('spki', spki, how, true, ['verify']));
+            const key = await subtle.importKey('jwk', jwk, how, true, ['verify']);
+            for (const signature of signatures) results.push(await subtle.verify(how, key, signature, bytes('abc')));
+            results.push(all(await subtle.exportKey('spki', key)) === all(spki));
+        }
+        return results;
+    })()";
+    check(&[
+        (ecdsa, "[true,false,true,true,true]"),
+        (generated, r#"[true,"InvalidAccessError"]"#),
+        (rsa, "[true,false,true,false,true,true]"),
+    ]);
+}
+
+#[test]
+fn bodies_are_streams_that_can_be_read_once() {
+    check(&[
+        (
+            "const a = new Response('é'), b = new Response(a.body), c = b.clone();
+             Promise.all([b.text(), c.text(), a.text().catch((error) => error.name), a.bodyUsed])",
+            r#"["é","é","TypeError",true]"#,
+        ),
+        (
+            "const a = new Response(ReadableStream.from([bytes('a'), bytes('b')])), b = a.clone();
+             Promise.all([a.text(), Array.fromAsync(b.body, all)])",
+            r#"["ab",["61","62"]]"#,
+        ),
+        ("new Response(ReadableStream.from(['a'])).text().catch((error) => error.name)", r#""TypeError""#),
+        (
+            "Promise.all(['gzip', 'deflate', 'deflate-raw'].map(async (format) => {
+                const packed = await new Response(new Blob(['é'.repeat(5e4)]).stream().pipeThrough(new CompressionStream(format))).bytes();
+                const unpack = (input) => Array.fromAsync(new Blob([input]).stream()
+                    .pipeThrough(new DecompressionStream(format)).pipeThrough(new TextDecoderStream()));
+                return [(await unpack(packed)).join('') === 'é'.repeat(5e4), await unpack(packed.slice(0, -3)).catch((error) => error.name)];
+             }))",
+            r#"[[true,"TypeError"],[true,"TypeError"],[true,"TypeError"]]"#,
+        ),
+    ]);
+}
+
+#[test]
 fn a_clone_keeps_types_and_cycles() {
     check(&[
         (
@@ -234,8 +336,8 @@ fn what_cannot_be_done_throws() {
         ("'a2'.localeCompare('a10', undefined, { numeric: true })", "RangeError: the option numeric"),
         ("'i'.toLocaleUpperCase('tr')", "RangeError"),
         ("new Intl.DateTimeFormat()", "ReferenceError"),
-        ("crypto.subtle.encrypt()", "NotSupportedError"),
-        ("crypto.subtle.importKey('raw', new Uint8Array(16), 'AES-GCM', false, [])", "NotSupportedError"),
+        ("crypto.subtle.wrapKey()", "NotSupportedError"),
+        ("crypto.subtle.importKey('raw', new Uint8Array(16), 'AES-CBC', false, [])", "NotSupportedError"),
         ("structuredClone(new Headers())", "DataCloneError"),
     ] {
         let error = evaluate(&mut script, code).unwrap_err();

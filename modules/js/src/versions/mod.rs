@@ -17,7 +17,7 @@ use sampan_guest::problems::{Cause, Problem};
 
 pub use self::refusal::Blame;
 use self::refusal::Refusal;
-use crate::engine::{CallId, Limits, Plain, Script};
+use crate::engine::{CallId, Limits, Mode, Script};
 use crate::source::{self, Source};
 use crate::zone::Zones;
 
@@ -148,7 +148,7 @@ impl Versions {
             Ok(mut script) => {
                 let used = self.current.as_ref().map_or(0, |version| version.script.heap_bytes());
                 script.limit_heap(self.limits.heap_bytes.saturating_sub(used).max(LEAST_HEAP_BYTES));
-                script.call(id, "load", vec![Plain::Text(main)]);
+                script.load(id, main);
                 self.candidate = Some(Version { id, script });
             }
             Err(error) => {
@@ -160,6 +160,9 @@ impl Versions {
 
     /// The directory's files, if they have changed or are due for another attempt.
     fn read_directory(&mut self, now: Instant) -> Option<Rc<Source>> {
+        if self.limits.mode == Mode::Project {
+            return self.current.is_none().then(|| Rc::new(Source::of_project(&self.directory, &self.file)));
+        }
         let stamp = source::stamp(&self.directory).ok();
         if self.stamp.as_ref() == Some(&stamp) {
             let refusal = self.refusal.as_ref()?;

@@ -17,8 +17,12 @@ struct Container {
 impl Container {
     fn start(root: &Path) -> Self {
         let time = Duration::from_secs(600);
-        let limits =
-            Limits { heap_bytes: 4 << 20, call_timeout: time, busy_timeout: time, has_broker: false };
+        let limits = Limits {
+            heap_bytes: 4 << 20,
+            call_timeout: time,
+            busy_timeout: time,
+            ..crate::engine::tests::LIMITS
+        };
         let now = Instant::now();
         let backup = Some(root.join("data/last-valid"));
         let versions = Versions::new(

@@ -1,5 +1,5 @@
 // FormData with its two encodings, and the Blob and File that it holds, in whole pieces.
-({ host, isBytes, toBytes, encode, decode }) => {
+({ host, isBytes, toBytes, encode, decode, library }) => {
   const LINE_END = Uint8Array.of(13, 10);
   const HEAD_END = Uint8Array.of(13, 10, 13, 10);
 
@@ -31,6 +31,9 @@
     }
     slice(start, end, type) {
       return new Blob([this.#bytes.subarray(start, end)], { type });
+    }
+    stream() {
+      return library("body").toStream(this.#bytes);
     }
     async bytes() {
       return this.#bytes.slice();
@@ -117,7 +120,7 @@
   function toBody(value) {
     if (value instanceof Blob) return [bytesOf(value), value.type];
     // It is random, so that no value can contain it.
-    const boundary = `sampan-${Array.from(host("random", 16), (byte) => byte.toString(36)).join("")}`;
+    const boundary = `sampan-${Array.from(host("crypto", "random", 16), (byte) => byte.toString(36)).join("")}`;
     const parts = [];
     for (const [name, item] of value) {
       parts.push(`--${boundary}\r\nContent-Disposition: form-data; name="${escape(toCrLf(name))}"`);

@@ -1,160 +1,239 @@
-// Headers, Request and Response, with whole bodies.
-({ isBytes, toBytes, encode, decode, toJson, library }) => {
-  const TOKEN = /^[\w!#$%&'*+.^`|~-]+$/;
+// Request and Response.
+({ isBytes, encode, decode, toJson, library }) => {
+  const { Headers, TOKEN, fieldsOf, fromFields } = library("headers");
+  const { Reader, isStream, isDisturbed, toStream, unwrap, split, extract, collect } = library("body");
 
-  function headerName(name) {
-    if (!TOKEN.test(name)) throw new TypeError(`invalid header name "${name}"`);
-    return String(name).toLowerCase();
-  }
+  /** In place of a constructor's first argument, it lets the engine fill in the object itself. */
+  const EMPTY = Symbol();
+  const METHODS = ["DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"];
+  const isBodiless = (method) => method === "GET" || method === "HEAD";
+  const hasNoBody = (status) => status === 101 || status === 204 || status === 205 || status === 304;
 
-  function headerValue(value) {
-    const text = String(value).trim();
-    if (/[\0\r\n]/.test(text)) throw new TypeError("invalid header value: it contains a line break or NUL");
-    return text;
-  }
-
-  class Headers {
-    #values = new Map();
-    constructor(init = []) {
-      for (const [name, value] of Symbol.iterator in init ? init : Object.entries(init)) this.append(name, value);
-    }
-    append(name, value) {
-      this.#values.set(headerName(name), [...(this.#values.get(headerName(name)) ?? []), headerValue(value)]);
-    }
-    set(name, value) {
-      this.#values.set(headerName(name), [headerValue(value)]);
-    }
-    get(name) {
-      return this.#values.get(headerName(name))?.join(", ") ?? null;
-    }
-    getSetCookie() {
-      return [...(this.#values.get("set-cookie") ?? [])];
-    }
-    has(name) {
-      return this.#values.has(headerName(name));
-    }
-    delete(name) {
-      this.#values.delete(headerName(name));
-    }
-    forEach(visit) {
-      for (const [name, value] of this) visit(value, name, this);
-    }
-    entries() {
-      const pairs = (name) => (name === "set-cookie" ? this.getSetCookie() : [this.get(name)]).map((value) => [name, value]);
-      return [...this.#values.keys()].sort().flatMap(pairs).values();
-    }
-    keys() {
-      return this.entries().map(([name]) => name);
-    }
-    values() {
-      return this.entries().map(([, value]) => value);
-    }
-    [Symbol.iterator]() {
-      return this.entries();
-    }
-  }
+  let fill;
+  let take;
+  let peek;
+  let copy;
+  let headersOf;
+  let signalOf;
+  let toRequest;
+  let toResponse;
 
   class Body {
+    /** Headers, or for a served request their names and values with a line break after each. */
+    #headers;
     #content = null;
-    constructor(content, headers) {
-      this.headers = new Headers(headers);
-      if (content === null || content === undefined) return;
-      if (isBytes(content)) {
-        this.#content = toBytes(content);
-        return;
-      }
-      // The tag is checked, because instanceof would compile the library for each body.
-      if (["Blob", "File", "FormData"].includes(content[Symbol.toStringTag])) {
-        const [bytes, type] = library("form").toBody(content);
-        this.#content = bytes;
-        if (type && !this.headers.has("content-type")) this.headers.set("content-type", type);
-        return;
-      }
-      const isForm = typeof content === "object" && content instanceof URLSearchParams;
-      this.#content = String(content);
-      if (typeof content === "object" && this.#content === "[object Object]") {
-        throw new TypeError("a body must be a string or bytes: use JSON.stringify() or Response.json()");
-      }
-      const type = isForm ? "application/x-www-form-urlencoded" : "text/plain";
-      if (!this.headers.has("content-type")) this.headers.set("content-type", `${type};charset=UTF-8`);
+    #isUsed = false;
+    static {
+      fill = (body, headers, content) => {
+        body.#headers = headers;
+        body.#content = content;
+        return body;
+      };
+      /** Uses the content up, and returns it as anything but a stream. */
+      take = (body) => {
+        body.#check();
+        if (isStream(body.#content)) return unwrap(body.#content);
+        body.#isUsed = body.#content !== null;
+        return body.#content;
+      };
+      /** The same, but a response with a whole body can be sent again. */
+      peek = (body) => (typeof body.#content === "string" && !body.#isUsed ? body.#content : take(body));
+      copy = (body) => {
+        body.#check();
+        let other;
+        [body.#content, other] = split(body.#content);
+        return other;
+      };
+      headersOf = (body) => {
+        if (typeof body.#headers === "string") body.#headers = fromFields(body.#headers.split("\n").slice(0, -1));
+        return body.#headers;
+      };
     }
-    /** Not a stream, but enough to pass the body on to another request or response. */
+    #check() {
+      if (this.bodyUsed || this.#content?.locked) throw new TypeError("the body has already been read: clone() it first");
+    }
+    async #whole() {
+      const content = take(this);
+      // A clone may share the bytes.
+      return content instanceof Reader ? collect(content) : (content?.slice() ?? "");
+    }
+    get headers() {
+      return headersOf(this);
+    }
     get body() {
+      if (this.#content === null || isStream(this.#content)) return this.#content;
+      this.#content = toStream(this.#content);
+      if (this.#isUsed) this.#content.getReader();
       return this.#content;
     }
+    get bodyUsed() {
+      return this.#isUsed || (isStream(this.#content) && isDisturbed(this.#content));
+    }
     async bytes() {
-      return isBytes(this.#content) ? this.#content.slice() : encode(this.#content ?? "");
+      const content = await this.#whole();
+      return isBytes(content) ? content : encode(content);
     }
     async arrayBuffer() {
       return (await this.bytes()).buffer;
     }
     async text() {
-      return isBytes(this.#content) ? decode(this.#content) : (this.#content ?? "");
+      const content = await this.#whole();
+      return isBytes(content) ? decode(content) : content.toWellFormed();
     }
     async json() {
       return JSON.parse(await this.text());
     }
     async blob() {
-      return new Blob([this.#content ?? ""], { type: this.headers.get("content-type") ?? "" });
+      return new Blob([await this.#whole()], { type: this.headers.get("content-type") ?? "" });
     }
     async formData() {
-      const bytes = isBytes(this.#content) ? this.#content : encode(this.#content ?? "");
-      return library("form").parseForm(bytes, this.headers.get("content-type") ?? "");
+      return library("form").parseForm(await this.bytes(), this.headers.get("content-type") ?? "");
     }
   }
 
+  /** Gives a body what a script has passed to its constructor. */
+  function fillFrom(body, headers, value) {
+    if (value === null || value === undefined) return fill(body, headers, null);
+    const [content, type] = extract(value);
+    if (type && !headers.has("content-type")) fieldsOf(headers).push("content-type", type);
+    return fill(body, headers, content);
+  }
+
+  function toMethod(value) {
+    const method = `${value}`;
+    if (!TOKEN.test(method)) throw new TypeError(`invalid method "${method}"`);
+    return METHODS.find((known) => known === method.toUpperCase()) ?? method;
+  }
+
   class Request extends Body {
-    constructor(input, init = {}) {
-      const model = input instanceof Request ? input : { url: new URL(input).href };
-      super(init.body ?? model.body, init.headers ?? model.headers);
-      this.url = model.url;
-      this.method = String(init.method ?? model.method ?? "GET").toUpperCase();
-      this.redirect = init.redirect ?? model.redirect ?? "follow";
-      this.signal = init.signal ?? model.signal;
-      if (!TOKEN.test(this.method)) throw new TypeError(`invalid method "${this.method}"`);
-      if (this.body !== null && isBodiless(this.method)) throw new TypeError(`a ${this.method} request cannot have a body`);
+    #url;
+    #method;
+    #redirect = "follow";
+    #signal;
+    /** For a served request: creates the signal that tells when its client has left. */
+    #watch;
+    static {
+      signalOf = (request) => request.#signal;
+      toRequest = (method, url, headers, content, watch) => {
+        const request = new Request(EMPTY);
+        request.#url = url;
+        request.#method = method;
+        request.#watch = watch;
+        return fill(request, headers, isBodiless(method) ? null : content);
+      };
+    }
+    constructor(input, init) {
+      super();
+      if (input === EMPTY) return;
+      const model = input instanceof Request ? input : undefined;
+      const { method, redirect, signal, headers, body } = init ?? {};
+      this.#url = model ? model.#url : new URL(input).href;
+      this.#method = toMethod(method ?? model?.#method ?? "GET");
+      this.#redirect = `${redirect ?? model?.#redirect ?? "follow"}`;
+      if (!["follow", "manual", "error"].includes(this.#redirect)) throw new TypeError(`invalid redirect "${redirect}"`);
+      this.#signal = signal === undefined ? model?.#signal : (signal ?? undefined);
+      if (signal === undefined) this.#watch = model?.#watch;
+      const own = new Headers(headers ?? model?.headers);
+      const content = model && (body ?? null) === null ? take(model) : null;
+      if (isBodiless(this.#method) && (body ?? content) !== null) throw new TypeError(`a ${this.#method} request cannot have a body`);
+      if (content === null) fillFrom(this, own, body);
+      else fill(this, own, content);
+    }
+    get url() {
+      return this.#url;
+    }
+    get method() {
+      return this.#method;
+    }
+    get redirect() {
+      return this.#redirect;
+    }
+    get signal() {
+      return (this.#signal ??= this.#watch?.() ?? new AbortController().signal);
+    }
+    get duplex() {
+      return "half";
     }
     clone() {
-      return new Request(this);
+      const request = toRequest(this.#method, this.#url, new Headers(this.headers), copy(this), this.#watch);
+      request.#redirect = this.#redirect;
+      request.#signal = this.#signal;
+      return request;
+    }
+    get [Symbol.toStringTag]() {
+      return "Request";
     }
   }
 
   class Response extends Body {
-    url = "";
-    redirected = false;
-    static json(value, init = {}) {
-      const headers = new Headers(init.headers);
-      if (!headers.has("content-type")) headers.set("content-type", "application/json");
-      return new Response(toJson(value), { ...init, headers });
+    #status = 200;
+    #statusText = "";
+    #url = "";
+    #redirected = false;
+    #webSocket = null;
+    static {
+      toResponse = (status, headers, content, url = "", redirected = false) => {
+        const response = new Response(EMPTY);
+        response.#status = status;
+        response.#url = url;
+        response.#redirected = redirected;
+        return fill(response, headers, hasNoBody(status) ? null : content);
+      };
+    }
+    static json(value, init) {
+      const response = new Response(null, init);
+      if (!response.headers.has("content-type")) response.headers.set("content-type", "application/json");
+      return fill(response, response.headers, hasNoBody(response.#status) ? null : toJson(value));
     }
     static redirect(location, status = 302) {
+      if (![301, 302, 303, 307, 308].includes(status)) throw new RangeError(`invalid status ${status} for a redirect`);
       return new Response(null, { status, headers: { location } });
     }
-    constructor(content, { status = 200, statusText = "", headers } = {}) {
-      super(content, headers);
-      if (!(Number.isInteger(status) && status >= 200 && status <= 599)) throw new RangeError(`invalid status ${status}`);
-      Object.assign(this, { status, statusText });
+    static error() {
+      return toResponse(0, new Headers(), null);
+    }
+    constructor(body, init) {
+      super();
+      if (body === EMPTY) return;
+      const status = Number(init?.status ?? 200);
+      this.#webSocket = init?.webSocket ?? null;
+      const isValid = this.#webSocket ? status === 101 : Number.isInteger(status) && status >= 200 && status <= 599;
+      if (!isValid) throw new RangeError(`invalid status ${status}`);
+      this.#status = status;
+      this.#statusText = `${init?.statusText ?? ""}`;
+      fillFrom(this, new Headers(init?.headers), hasNoBody(status) ? null : body);
+    }
+    get status() {
+      return this.#status;
+    }
+    get statusText() {
+      return this.#statusText;
     }
     get ok() {
-      return this.status < 300;
+      return this.#status >= 200 && this.#status < 300;
+    }
+    get url() {
+      return this.#url;
+    }
+    get redirected() {
+      return this.#redirected;
+    }
+    get type() {
+      if (this.#status === 0) return "error";
+      return this.#url ? "basic" : "default";
+    }
+    get webSocket() {
+      return this.#webSocket;
     }
     clone() {
-      return Object.assign(new Response(this.body, this), { url: this.url, redirected: this.redirected });
+      const response = toResponse(this.#status, new Headers(this.headers), copy(this), this.#url, this.#redirected);
+      response.#statusText = this.#statusText;
+      return response;
+    }
+    get [Symbol.toStringTag]() {
+      return "Response";
     }
   }
 
-  const isBodiless = (method) => method === "GET" || method === "HEAD";
-  const pairs = (flat) => flat.flatMap((name, at) => (at % 2 ? [] : [[name, flat[at + 1]]]));
-
-  return {
-    Headers,
-    Request,
-    Response,
-    toRequest: (method, url, headers, body) =>
-      new Request(url, { method, headers: pairs(headers), body: isBodiless(method) ? null : body }),
-    fromResponse(response) {
-      if (!(response instanceof Response)) throw new TypeError('the handler "http" must return a Response');
-      return [response.status, [...response.headers].flat(), response.body ?? ""];
-    },
-  };
+  return { Request, Response, toRequest, toResponse, take, peek, headersOf, signalOf };
 };

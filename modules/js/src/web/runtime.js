@@ -2,27 +2,53 @@
 const host = globalThis.sampanHost;
 delete globalThis.sampanHost;
 
-const MAX_TIMERS = 1024;
+const isProject = !!host("isProject");
+const [heap, body, whole, unstreamed] = host("limits");
+/** In bytes. engine/mod.rs describes them. */
+const limits = { heap, body, whole, unstreamed };
+const MAX_TIMERS = Math.max(heap >> 11, 1024);
+/** The most bytes of one write to a channel. */
+const PIECE_BYTES = 16 << 10;
 
 /** The callbacks of operations that the host completes, by their numbers. */
 const operations = new Map();
 const timers = new Map();
 let lastNumber = 0;
 
-/** Starts an operation of the host. Returns its number, and the promise of its results. */
+const newNumber = () => ++lastNumber;
+
+/** Starts an operation of the host, and returns the promise of its results, which also has its `number`. */
 function begin(name, ...values) {
-  const number = ++lastNumber;
+  const number = newNumber();
   host(name, number, ...values);
   const promise = new Promise((resolve, reject) => {
     operations.set(number, (error, ...results) => (error === undefined ? resolve(results) : reject(new TypeError(error))));
   });
-  return [number, promise];
+  promise.number = number;
+  return promise;
 }
 
-function cancel(number) {
-  operations.delete(number);
-  host("cancel", number);
+/** Starts an operation on a channel. channels/io.rs lists them. */
+const io = (channel, ...values) => begin("io", channel, ...values);
+
+async function write(channel, bytes) {
+  for (let at = 0; at < bytes.length; at += PIECE_BYTES) await io(channel, "write", bytes.subarray(at, at + PIECE_BYTES));
 }
+
+/** What a version must finish before it ends: requests, their streams, and WebSockets. */
+const work = {
+  count: 0,
+  /** The functions that end what would never end by itself. */
+  endless: new Set(),
+  /** Set while the version stops. */
+  finished: undefined,
+  begin: () => work.count++,
+  end() {
+    if (--work.count === 0) work.finished?.resolve();
+  },
+  addEndless: (end) => (work.finished ? end() : work.endless.add(end)),
+  deleteEndless: (end) => work.endless.delete(end),
+};
 
 const isBytes = (value) => value instanceof ArrayBuffer || ArrayBuffer.isView(value);
 
@@ -46,7 +72,11 @@ const libraries = {};
 const NativeDate = Date;
 /** What console.group() puts before each line. */
 const output = { indent: "" };
-const shared = { begin, cancel, host, isBytes, toBytes, encode, decode, toJson, library, NativeDate, output };
+const describe = (error) => (error instanceof Error ? host("describe", error) : library("text").format([error]));
+const shared = {
+  ...{ host, io, write, newNumber, startTimer, work, limits, isProject, library },
+  ...{ isBytes, toBytes, encode, decode, toJson, describe, NativeDate, output },
+};
 
 function library(name) {
   return (libraries[name] ??= host("library", name)(shared));
@@ -55,18 +85,36 @@ function library(name) {
 for (const [name, globals] of Object.entries({
   text: ["TextEncoder", "TextDecoder"],
   url: ["URL", "URLSearchParams"],
-  http: ["Headers", "Request", "Response"],
-  fetch: ["fetch", "AbortController", "AbortSignal"],
+  headers: ["Headers"],
+  http: ["Request", "Response"],
+  fetch: ["fetch"],
+  events: ["Event", "EventTarget", "CustomEvent", "MessageEvent", "CloseEvent", "ErrorEvent", "AbortController", "AbortSignal"],
+  streams: [
+    ...["ReadableStream", "ReadableStreamDefaultController", "ReadableStreamDefaultReader"],
+    ...["ReadableByteStreamController", "ReadableStreamBYOBReader", "ReadableStreamBYOBRequest"],
+    ...["WritableStream", "WritableStreamDefaultController", "WritableStreamDefaultWriter"],
+    ...["TransformStream", "TransformStreamDefaultController", "ByteLengthQueuingStrategy", "CountQueuingStrategy"],
+  ],
+  codec: ["CompressionStream", "DecompressionStream", "TextEncoderStream", "TextDecoderStream"],
+  websocket: ["WebSocket", "WebSocketPair"],
   form: ["Blob", "File", "FormData"],
-  crypto: ["crypto", "CryptoKey"],
+  crypto: ["crypto"],
+  keys: ["CryptoKey"],
+  process: ["process"],
   clone: ["structuredClone"],
   date: host("isUtc") ? [] : ["Date"],
 })) {
   for (const key of globals) {
     const set = (value) => Object.defineProperty(globalThis, key, { value, writable: true, configurable: true });
-    Object.defineProperty(globalThis, key, { get: () => library(name)[key], set, configurable: true });
+    const get = () => {
+      const value = library(name)[key];
+      set(value);
+      return value;
+    };
+    Object.defineProperty(globalThis, key, { get, set, configurable: true });
   }
 }
+globalThis.self = globalThis;
 
 globalThis.console = {};
 for (const level of ["debug", "log", "info", "warn", "error"]) {
@@ -112,24 +160,60 @@ replace(String, "localeCompare", (plain) => function (other, locales, options) {
   return plain.call(this, other);
 });
 
+/** As in Node.js. It converts to its number. */
+class Timeout {
+  #number = newNumber();
+  #delay;
+  #fire;
+  #isHeld = true;
+  constructor(callback, delay, values, repeats) {
+    this.#delay = delay;
+    this.#fire = () => {
+      if (repeats) this.refresh();
+      else timers.delete(this.#number);
+      callback(...values);
+    };
+  }
+  refresh() {
+    timers.set(this.#number, this.#fire);
+    host("timer", this.#number, this.#delay);
+    return this.#isHeld ? this : this.unref();
+  }
+  #hold(isHeld) {
+    this.#isHeld = isHeld;
+    host("hold", this.#number, Number(isHeld));
+    return this;
+  }
+  ref() {
+    return this.#hold(true);
+  }
+  unref() {
+    return this.#hold(false);
+  }
+  hasRef() {
+    return this.#isHeld;
+  }
+  [Symbol.toPrimitive]() {
+    return this.#number;
+  }
+}
+
 function startTimer(callback, delay, values, repeats) {
   if (typeof callback !== "function") throw new TypeError("the callback of a timer must be a function");
   if (timers.size >= MAX_TIMERS) throw new RangeError(`more than ${MAX_TIMERS} timers`);
-  const number = ++lastNumber;
-  const arm = () => host("timer", number, Math.max(Number(delay) || 0, 1));
-  timers.set(number, () => {
-    if (repeats) arm();
-    else timers.delete(number);
-    callback(...values);
-  });
-  arm();
-  return number;
+  return new Timeout(callback, delay, values, repeats).refresh();
 }
 
-globalThis.setTimeout = (callback, delay, ...values) => startTimer(callback, delay, values, false);
-globalThis.setInterval = (callback, delay, ...values) => startTimer(callback, delay, values, true);
-globalThis.clearTimeout = globalThis.clearInterval = (number) => {
-  if (timers.delete(number)) host("cancel", number);
+for (const [name, repeats] of [["setTimeout", false], ["setInterval", true]]) {
+  globalThis[name] = (callback, delay, ...values) => {
+    const timer = startTimer(callback, Math.max(Number(delay) || 0, 1), values, repeats);
+    // A project's packages expect the timers of Node.js, and a script those of the web.
+    return isProject ? timer : Number(timer);
+  };
+}
+globalThis.setImmediate = (callback, ...values) => startTimer(callback, 0, values, false);
+globalThis.clearTimeout = globalThis.clearInterval = globalThis.clearImmediate = (timer) => {
+  if (timers.delete(Number(timer))) host("cancel", Number(timer));
 };
 
 /** A message as the host takes it. */
@@ -143,9 +227,10 @@ function toFields(topic, payload = "", options = {}) {
 }
 
 export function publish(topic, payload, options) {
-  const [, stored] = begin("publish", ...toFields(topic, payload, options));
-  return stored.then(() => {});
+  return begin("publish", ...toFields(topic, payload, options)).then(() => {});
 }
+
+export const connect = (options) => library("sockets").connect(options);
 
 const openStore = (name) => ({
   open: openStore,
@@ -191,6 +276,28 @@ class Message {
 }
 
 let script;
+/** Takes a request and its context. */
+let handler;
+let listener;
+
+globalThis.addEventListener = (type, callback) => {
+  if (type === "fetch") listener = callback;
+};
+
+/** The handler for requests, in one of three usual shapes. */
+function findHandler() {
+  if (script.http !== undefined) {
+    if (typeof script.http !== "function") throw new TypeError('the export "http" must be a function');
+    return script.http;
+  }
+  if (typeof script.default?.fetch === "function") return (request, context) => script.default.fetch(request, process.env, context);
+  if (!listener) return undefined;
+  return (request, context) => {
+    let response;
+    listener({ type: "fetch", request, respondWith: (given) => (response = given), ...context });
+    return response;
+  };
+}
 
 /** The keys of an exported table of handlers. */
 function keysOf(name) {
@@ -217,9 +324,10 @@ function messageOf(name) {
 const calls = {
   async load(file) {
     script = await import(`./${file}`);
-    if (!["function", "undefined"].includes(typeof script.http)) throw new TypeError('the export "http" must be a function');
-    const unknown = Object.keys(script).filter((name) => !["messages", "schedules", "http", "will", "birth"].includes(name));
-    return [keysOf("messages"), keysOf("schedules"), Number(!!script.http), unknown, ...messageOf("will"), ...messageOf("birth")];
+    handler = findHandler();
+    const known = ["messages", "schedules", "http", "will", "birth", script.default?.fetch && "default"];
+    const unknown = Object.keys(script).filter((name) => !known.includes(name));
+    return [keysOf("messages"), keysOf("schedules"), Number(!!handler), unknown, ...messageOf("will"), ...messageOf("birth")];
   },
   async message(filters, ...fields) {
     for (const filter of filters) await script.messages[filter](new Message(...fields));
@@ -229,15 +337,23 @@ const calls = {
     await script.schedules[expression](new Date(time));
     return [];
   },
-  async http(...fields) {
-    const { toRequest, fromResponse } = library("http");
-    return fromResponse(await script.http(toRequest(...fields)));
+  /** The version is about to end, because of an edit or with its container. */
+  async stop(isTerminated) {
+    work.finished = Promise.withResolvers();
+    for (const end of work.endless) end();
+    if (work.count > 0) await work.finished.promise;
+    // The listeners usually close what the requests have needed.
+    if (isTerminated) await libraries.process?.terminate();
+    return [];
   },
+  exit: async () => library("process").process.exit(),
 };
 
 async function call(kind, number, values) {
   try {
-    host("succeed", number, ...(await calls[kind](...values)));
+    // A request ends its call itself, because a stream goes on after that.
+    if (kind === "http") await library("serve").serve(handler, number, ...values);
+    else host("succeed", number, ...(await calls[kind](...values)));
   } catch (error) {
     host("fail", number, error instanceof Error || error === null ? error : library("text").format([error]));
   }

@@ -1,5 +1,5 @@
 // The databases of the node's SQLite. All calls of a script share one connection to each, so a transaction cannot wait.
-({ host, isBytes, toBytes }) => {
+({ host, isBytes, toBytes, limits }) => {
   const FIRST_WORD = /^(?:[\s;]|--.*|\/\*[^]*?\*\/)*(\w*)/;
 
   function toParameter(value) {
@@ -50,7 +50,7 @@
       host("open", name);
     }
     execute(statement, values = []) {
-      const limit = 2 * host("maxBytes");
+      const limit = 2 * limits.body;
       const result = query(this.#name, statement, values, limit);
       // A write has happened by now, and its rows cannot be selected again.
       return [...readRows(result, /\bRETURNING\b/i.test(statement) ? Infinity : limit)];

@@ -3,23 +3,55 @@
   const MAX_DEPTH = 4;
   const MAX_ITEMS = 100;
 
+  /** The labels of each encoding, and what the bytes from 0x80 on mean in the second, up to where it is like Unicode. */
+  const LABELS = { "utf-8": /^utf-?8$/i, "windows-1252": /^(latin1|iso-8859-1|(us-)?ascii|windows-1252)$/i };
+  const WINDOWS_1252 = "€\x81‚ƒ„…†‡ˆ‰Š‹Œ\x8dŽ\x8f\x90‘’“”•–—˜™š›œ\x9džŸ";
+
+  /** How many bytes remain without a character of UTF-8 that is cut off at the end. */
+  function wholeLength(bytes) {
+    for (let back = 1; back <= Math.min(3, bytes.length); back++) {
+      const ones = Math.clz32(~(bytes[bytes.length - back] << 24));
+      if (ones !== 1) return ones > back ? bytes.length - back : bytes.length;
+    }
+    return bytes.length;
+  }
+
   class TextEncoder {
     encoding = "utf-8";
     encode(text = "") {
       return encode(text);
     }
+    encodeInto(text, target) {
+      const all = encode(text);
+      const bytes = all.subarray(0, wholeLength(all.subarray(0, target.length)));
+      target.set(bytes);
+      return { read: host("decode", bytes).length, written: bytes.length };
+    }
   }
 
   class TextDecoder {
-    encoding = "utf-8";
+    /** The beginning of a character, which the last piece has ended with. */
+    #rest = [];
+    #hasBegun = false;
     constructor(label = "utf-8", { fatal = false, ignoreBOM = false } = {}) {
-      if (!/^utf-?8$/i.test(label)) throw new RangeError(`unsupported encoding "${label}": expected utf-8`);
-      Object.assign(this, { fatal, ignoreBOM });
+      const encoding = Object.keys(LABELS).find((name) => LABELS[name].test(label));
+      if (!encoding) throw new RangeError(`unsupported encoding "${label}": expected utf-8 or latin1`);
+      Object.assign(this, { encoding, fatal, ignoreBOM });
     }
-    decode(bytes = new Uint8Array(), options) {
-      if (options?.stream) throw new TypeError("the option stream is not supported");
-      const text = host(this.fatal ? "decodeStrictly" : "decode", toBytes(bytes));
-      return this.ignoreBOM ? text : text.replace(/^\ufeff/, "");
+    decode(input = new Uint8Array(), { stream = false } = {}) {
+      let bytes = toBytes(input);
+      if (this.encoding !== "utf-8") return Array.from(bytes, (byte) => WINDOWS_1252[byte - 0x80] ?? String.fromCharCode(byte)).join("");
+      if (this.#rest.length) {
+        bytes = new Uint8Array(this.#rest.length + bytes.length);
+        bytes.set(this.#rest);
+        bytes.set(toBytes(input), this.#rest.length);
+      }
+      const length = stream ? wholeLength(bytes) : bytes.length;
+      this.#rest = bytes.slice(length);
+      const text = host(this.fatal ? "decodeStrictly" : "decode", bytes.subarray(0, length));
+      const hasMark = !this.ignoreBOM && !this.#hasBegun && text.startsWith("\ufeff");
+      this.#hasBegun = stream && (this.#hasBegun || text !== "");
+      return hasMark ? text.slice(1) : text;
     }
   }
 
@@ -35,7 +67,7 @@
   function inspect(value, parents) {
     if (typeof value === "string") return parents.length ? JSON.stringify(value) : value;
     if (typeof value === "function") return `[function ${value.name}]`;
-    if (typeof value !== "object" || value === null || value instanceof RegExp || value instanceof URL) return String(value);
+    if (typeof value !== "object" || value === null || value instanceof RegExp || value[Symbol.toStringTag] === "URL") return String(value);
     if (value instanceof Error) return parents.length ? String(value) : host("describe", value);
     if (value instanceof Date) return value.toJSON() ?? "Invalid Date";
     if (parents.includes(value)) return "[circular]";

@@ -1,8 +1,7 @@
-// URL and URLSearchParams, for URLs that have a host.
+// URL and URLSearchParams.
 ({ host, encode }) => {
-  const PORTS = { "http:": "80", "https:": "443", "ws:": "80", "wss:": "443" };
-  const PARTS = /^([a-z][a-z\d+.-]*:)?(?:\/\/([^/?#]*))?([^?#]*)(\?[^#]*)?(#.*)?$/is;
-  const AUTHORITY = /^(?:([^:]*)(?::(.*))?@)?(\[[\da-f:.]+\]|[^\0- #%/:<>?@[\\\]^|]+)(?::(\d*))?$/i;
+  /** In the order in which the host returns them. */
+  const PARTS = ["href", "protocol", "username", "password", "host", "hostname", "port", "pathname", "search", "hash", "origin"];
 
   const hex = (byte) => `%${byte.toString(16).toUpperCase().padStart(2, "0")}`;
   const escape = (text, pattern) => String(text).replace(pattern, (run) => Array.from(encode(run), hex).join(""));
@@ -14,18 +13,6 @@
   function parseQuery(text) {
     const fields = text.replace(/^\?/, "").split("&").filter(Boolean);
     return fields.map((field) => /^([^=]*)=?(.*)$/s.exec(field).slice(1).map(unescape));
-  }
-
-  function removeDots(path) {
-    const kept = [];
-    const segments = path.replace(/^\//, "").split("/");
-    segments.forEach((segment, at) => {
-      const dots = /^(\.|%2e){1,2}$/i.test(segment) ? segment.replace(/%2e/gi, ".").length : 0;
-      if (dots === 2) kept.pop();
-      if (!dots) kept.push(segment);
-      else if (at === segments.length - 1) kept.push("");
-    });
-    return `/${kept.join("/")}`;
   }
 
   let replacePairs;
@@ -47,14 +34,19 @@
       this.#pairs = pairs;
       this.#changed?.(this.toString());
     }
+    #matcher(name, value) {
+      return (pair) => pair[0] === String(name) && (value === undefined || pair[1] === String(value));
+    }
     get size() {
       return this.#pairs.length;
     }
     append(name, value) {
-      this.#update([...this.#pairs, [String(name), String(value)]]);
+      this.#pairs.push([String(name), String(value)]);
+      this.#update(this.#pairs);
     }
-    delete(name) {
-      this.#update(this.#pairs.filter(([other]) => other !== String(name)));
+    delete(name, value) {
+      const matches = this.#matcher(name, value);
+      this.#update(this.#pairs.filter((pair) => !matches(pair)));
     }
     get(name) {
       return this.getAll(name)[0] ?? null;
@@ -62,8 +54,8 @@
     getAll(name) {
       return this.#pairs.filter(([other]) => other === String(name)).map(([, value]) => value);
     }
-    has(name) {
-      return this.get(name) !== null;
+    has(name, value) {
+      return this.#pairs.some(this.#matcher(name, value));
     }
     set(name, value) {
       const first = this.#pairs.findIndex(([other]) => other === String(name));
@@ -88,80 +80,56 @@
     [Symbol.iterator]() {
       return this.entries();
     }
+    get [Symbol.toStringTag]() {
+      return "URLSearchParams";
+    }
     toString() {
       return this.#pairs.map((pair) => pair.map((text) => escape(text, /[^\w*. -]+/g).replaceAll(" ", "+")).join("=")).join("&");
     }
   }
 
+  const parse = (text, base) => host("url", `${text}`, base === undefined ? base : `${base}`);
+
   class URL {
-    #pathname;
-    #search;
-    #hash;
-    #params = new URLSearchParams();
+    #parts;
+    #params;
+    static {
+      PARTS.forEach((part, index) => {
+        function get() {
+          return this.#parts[index];
+        }
+        function set(value) {
+          this.#set(part, `${value}`);
+          if (this.#params) this.#link();
+        }
+        Object.defineProperty(this.prototype, part, { get, set: part === "origin" ? undefined : set, enumerable: true, configurable: true });
+      });
+    }
     static canParse(text, base) {
-      try {
-        return !!new URL(text, base);
-      } catch {
-        return false;
-      }
+      return !!parse(text, base);
+    }
+    static parse(text, base) {
+      return URL.canParse(text, base) ? new URL(text, base) : null;
     }
     constructor(text, base) {
-      this.#parse(String(text), base === undefined ? base : new URL(base));
+      this.#parts = parse(text, base);
+      if (!this.#parts) throw new TypeError(`invalid URL "${text}"`);
     }
-    #parse(text, base) {
-      let [, protocol, authority, path, search, hash] = PARTS.exec(text.trim().replace(/[\t\r\n]/g, ""));
-      if (base && !protocol && authority === undefined) {
-        authority = base.#login + base.host;
-        if (!path) search ??= base.search;
-        if (!path.startsWith("/")) path = path ? base.pathname.replace(/[^/]*$/, "") + path : base.pathname;
-      }
-      protocol = (protocol ?? base?.protocol)?.toLowerCase();
-      const [isValid, username = "", password = "", hostname, digits] = AUTHORITY.exec(authority ?? "") ?? [];
-      if (!protocol || !isValid || digits > 65535) throw new TypeError(`invalid URL "${text}"`);
-      const port = digits && String(Number(digits)) !== PORTS[protocol] ? String(Number(digits)) : "";
-      Object.assign(this, { protocol, username, password, hostname: hostname.toLowerCase(), port });
-      Object.assign(this, { pathname: path, search: search ?? "", hash: hash ?? "" });
+    #set(part, value) {
+      this.#parts = part === "href" ? new URL(value).#parts : host("url", this.href, undefined, part, value);
     }
-    get #login() {
-      return this.username || this.password ? `${this.username}${this.password && ":"}${this.password}@` : "";
-    }
-    get host() {
-      return this.port ? `${this.hostname}:${this.port}` : this.hostname;
-    }
-    set host(text) {
-      const { hostname, port } = new URL(`${this.protocol}//${text}`);
-      Object.assign(this, { hostname, port: /:\d+$/.test(text) ? port : this.port });
-    }
-    get origin() {
-      return `${this.protocol}//${this.host}`;
-    }
-    get pathname() {
-      return this.#pathname;
-    }
-    set pathname(text) {
-      this.#pathname = removeDots(escape(String(text).replaceAll("\\", "/"), /[^!-~]+|["#<>?`{}]/g));
-    }
-    get search() {
-      return this.#search && `?${this.#search}`;
-    }
-    set search(text) {
-      this.#search = escape(text, /[^!-~]+|["#<>']/g).replace(/^\?/, "");
-      replacePairs(this.#params, this.search, (query) => (this.#search = query));
+    #link() {
+      replacePairs(this.#params, this.search, (query) => this.#set("search", query));
     }
     get searchParams() {
+      if (!this.#params) {
+        this.#params = new URLSearchParams();
+        this.#link();
+      }
       return this.#params;
     }
-    get hash() {
-      return this.#hash && `#${this.#hash}`;
-    }
-    set hash(text) {
-      this.#hash = escape(text, /[^!-~]+|["<>`]/g).replace(/^#/, "");
-    }
-    get href() {
-      return `${this.protocol}//${this.#login}${this.host}${this.pathname}${this.search}${this.hash}`;
-    }
-    set href(text) {
-      this.#parse(String(text));
+    get [Symbol.toStringTag]() {
+      return "URL";
     }
     toString() {
       return this.href;
