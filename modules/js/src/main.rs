@@ -16,6 +16,7 @@ mod settings;
 mod source;
 mod source_map;
 mod spool;
+mod trace;
 mod versions;
 mod zone;
 

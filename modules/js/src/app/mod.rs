@@ -24,9 +24,9 @@ use crate::channels::{Channels, Completion, Key};
 use crate::deadline::running_time;
 use crate::engine::{Action, CallId, Limits, Mode, Operation, Plain};
 use crate::exports::Exports;
-use crate::node;
 use crate::settings::{FALLBACK_DIRECTORY, Settings};
 use crate::versions::{Blame, Versions};
+use crate::{node, trace};
 
 /// The most calls for messages that one turn starts.
 const BATCH: usize = 64;
@@ -392,7 +392,9 @@ impl App {
                 }
             }
             (Some(Call::Request { channel, connection, line, is_probe }), result) => {
-                match self.respond(channel, connection, &line, result) {
+                let status = self.respond(channel, connection, &line, result);
+                trace::end(call, status);
+                match status {
                     _ if is_probe => {}
                     500.. => self.failures.fail(CallKind::Request, now),
                     400.. => {}

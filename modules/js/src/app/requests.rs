@@ -10,6 +10,7 @@ use super::{App, Call};
 use crate::channels::{Io, Key};
 use crate::deadline::running_time;
 use crate::engine::{Arguments, CallId, Limits, Operation, Plain};
+use crate::trace;
 
 const HEAP_BYTES_PER_CONNECTION: usize = 64 << 10;
 
@@ -47,8 +48,13 @@ impl App {
             };
             // The query may contain secrets.
             let line = format!("{} {}", request.method, request.path());
-            let channel = Key::of_request(version.id, CallId(self.last_call + 1));
-            let call = Call::Request { channel, connection, line, is_probe: is_probe(&request) };
+            let id = CallId(self.last_call + 1);
+            let channel = Key::of_request(version.id, id);
+            let is_probe = is_probe(&request);
+            if !is_probe {
+                trace::begin(id, &request);
+            }
+            let call = Call::Request { channel, connection, line, is_probe };
             let Request { method, host, target, headers, body } = request;
             // As one text, the headers cost nothing unless the script looks at them.
             let headers = headers.iter().flat_map(|(name, value)| [name, "\n", value, "\n"]).collect();
@@ -70,6 +76,10 @@ impl App {
     pub(super) fn start_io(&mut self, key: Key, operation: Operation, io: Io) {
         if let Some(Call::Request { connection, .. }) = key.request().and_then(|call| self.calls.get(&call)) {
             self.detach(key, *connection);
+        }
+        if let Io::Fetch(_) = io {
+            let version = self.versions.all().find(|version| version.id == key.0);
+            trace::enter(version.and_then(|version| version.script.owner(operation)));
         }
         match (io, self.channels.exchange(key)) {
             (Io::End(_), Some(exchange)) => {

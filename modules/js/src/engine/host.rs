@@ -22,9 +22,9 @@ use super::value::{Arguments, Plain};
 use super::{Action, CallId, Limits, Mode, Operation, crypto, url};
 use crate::channels::Io;
 use crate::deadline::Deadline;
-use crate::packed;
 use crate::source::Source;
 use crate::zone::{self, Zones};
+use crate::{packed, trace};
 
 /// The files of `web/`.
 const LIBRARIES: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/libraries"));
@@ -183,6 +183,7 @@ impl Host {
     fn use_database(&self, name: &str, mut arguments: Arguments) -> Result<Plain, String> {
         let databases = &mut *self.databases.borrow_mut();
         let database = arguments.text()?;
+        trace::enter(self.current.get());
         let began = Deadline::after(Duration::ZERO);
         let opened = databases.open(&database);
         // The node may have compiled SQLite meanwhile, which takes minutes on a small one and is not the script's fault.

@@ -202,6 +202,11 @@ impl Script {
         self.enter(Some(call), kind, call.0, values);
     }
 
+    /// The call that has started an operation.
+    pub fn owner(&self, operation: Operation) -> Option<CallId> {
+        self.host.state.borrow().operations.owner(operation)
+    }
+
     /// Resolves or rejects the promise of an operation.
     pub fn complete(&mut self, operation: Operation, result: Result<Vec<Plain>, String>) {
         let Some(pending) = self.host.state.borrow_mut().operations.remove(operation) else { return };

@@ -34,6 +34,10 @@ impl Operations {
         Some(pending)
     }
 
+    pub fn owner(&self, operation: Operation) -> Option<CallId> {
+        self.all.get(&operation)?.owner
+    }
+
     pub fn hold(&mut self, operation: Operation, is_held: bool) {
         if let Some(pending) = self.all.get_mut(&operation) {
             pending.is_held = is_held;
