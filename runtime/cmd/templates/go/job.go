@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"os"
-	// With this import, http.Get and other clients work:
-	// _ "{name}/wasihttp"
 )
 
 // The Job fails if this panics, or exits with a status other than 0.

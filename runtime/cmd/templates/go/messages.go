@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"os"
 
-	"{name}/messaging"
-	// With this import, http.Get and other clients work:
-	// _ "{name}/wasihttp"
+	"{name}/support/messaging"
 )
 
 // The node calls the handler for each message, in a new instance. It does not call main.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Writes the custom sections with the types that the projects in C and Go import and export. Needs jco.
+# Writes the custom sections with the types that the projects in C import and export. Needs jco.
 set -eu
 cd "$(dirname "$0")"
 work=$(mktemp -d)
@@ -19,4 +19,3 @@ section() {
 section 'export wasi:http/incoming-handler@0.2.12;' >http.bin
 section 'import wasmcloud:messaging/consumer@0.2.0; export wasmcloud:messaging/handler@0.2.0;' >messages.bin
 section '' >command.bin
-section 'export wasi:cli/run@0.2.0;' >run.bin

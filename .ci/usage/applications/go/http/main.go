@@ -3,12 +3,14 @@ package main
 import (
 	"fmt"
 	"io"
+	"log"
 	"net/http"
+	"os"
 
 	"my-app/notes"
 )
 
-func init() {
+func main() {
 	http.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "grown") })
 	http.HandleFunc("/count", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, notes.Count()) })
 	http.HandleFunc("/fail", func(w http.ResponseWriter, r *http.Request) { fail() })
@@ -27,6 +29,5 @@ func init() {
 		w.Write(make([]byte, 100_000))
 		fail()
 	})
+	log.Fatal(http.ListenAndServe(":"+os.Getenv("PORT"), nil))
 }
-
-func main() {}

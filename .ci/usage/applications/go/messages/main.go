@@ -1,8 +1,8 @@
 package main
 
 import (
-	"my-app/messaging"
 	"my-app/notes"
+	"my-app/support/messaging"
 )
 
 func init() {

@@ -13,8 +13,7 @@ import (
 
 	"github.com/google/uuid"
 
-	_ "my-app/sqlite"
-	_ "my-app/wasihttp"
+	_ "my-app/support/sqlite"
 )
 
 var db = Must(sql.Open("sqlite", "default"))

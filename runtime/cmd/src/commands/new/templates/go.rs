@@ -2,24 +2,56 @@
 
 use sampan_config::args::Template;
 
-use super::{Code, HTTP_TYPES, MESSAGE_TYPES};
+use super::{Code, File};
 
-const TYPES: &str = "support/component-type.bin";
-const RUN_TYPES: &[u8] = include_bytes!("../../../../templates/types/run.bin");
+/// A file that has the same path in a project as in `templates/go`.
+macro_rules! support {
+    ($path:literal) => {
+        (
+            concat!("support/", $path),
+            include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/templates/go/support/", $path)),
+        )
+    };
+}
+
+const COMMON: &[File] = &[
+    ("go.mod", text!("go/go.mod.txt")),
+    support!("build.sh"),
+    support!("_overlay/crypto/x509/roots_wasip1.go"),
+    support!("_overlay/internal/poll/pollables_wasip1.go"),
+    support!("_overlay/net/host_wasip1.go"),
+    support!("_overlay/net/imports_wasip1.go"),
+    support!("_overlay/net/options_wasip1.go"),
+    support!("_overlay/net/resolver_wasip1.go"),
+    support!("_overlay/net/socket_wasip1.go"),
+    support!("_overlay/net/tcp_wasip1.go"),
+    support!("_overlay/net/udp_wasip1.go"),
+    support!("_overlay/os/signal/signal_unix.go"),
+    support!("_overlay/os/sys_bsd.go"),
+    support!("_overlay/runtime/component_wasip1.go"),
+    support!("_overlay/runtime/netpoll_wasip1.go"),
+    support!("_overlay/syscall/host_wasip1.go"),
+    support!("_overlay/time/zoneinfo_wasip1.go"),
+    support!("sqlite/driver_wasip1.go"),
+    support!("sqlite/host_wasip1.go"),
+    support!("sqlite/sqlite.go"),
+    support!("sqlite/turn_wasip1.go"),
+];
+const MESSAGING: [File; 2] = [support!("messaging/host_wasip1.go"), support!("messaging/messaging.go")];
+
+// The custom sections that the build appends. `templates/go/types/generate.sh` writes them.
+const COMMAND_TYPES: &[u8] = include_bytes!("../../../../templates/go/types/command.bin");
+const MESSAGE_TYPES: &[u8] = include_bytes!("../../../../templates/go/types/messages.bin");
 
 pub(super) fn code(template: Template) -> Code {
+    let (main, types) = match template {
+        Template::Http => (text!("go/http.go"), COMMAND_TYPES),
+        Template::Messages => (text!("go/messages.go"), MESSAGE_TYPES),
+        Template::Job => (text!("go/job.go"), COMMAND_TYPES),
+    };
     let mut code = Code {
-        files: vec![
-            ("go.mod", text!("go/go.mod.txt")),
-            ("internal/abi/abi_wasip1.go", text!("go/internal/abi/abi_wasip1.go")),
-            ("sqlite/sqlite.go", text!("go/sqlite/sqlite.go")),
-            ("sqlite/driver_wasip1.go", text!("go/sqlite/driver_wasip1.go")),
-            ("sqlite/host_wasip1.go", text!("go/sqlite/host_wasip1.go")),
-            ("wasihttp/wasihttp.go", text!("go/wasihttp/wasihttp.go")),
-            ("wasihttp/client_wasip1.go", text!("go/wasihttp/client_wasip1.go")),
-            ("wasihttp/imports_wasip1.go", text!("go/wasihttp/imports_wasip1.go")),
-            ("wasihttp/message_wasip1.go", text!("go/wasihttp/message_wasip1.go")),
-        ],
+        files: [COMMON, &[("main.go", main)]].concat(),
+        binaries: vec![("support/component-type.bin", types)],
         module: "app.wasm",
         needs: "It requires Go 1.24 or later.",
         growing: text!("readme/go.md"),
@@ -27,32 +59,12 @@ pub(super) fn code(template: Template) -> Code {
     };
     match template {
         Template::Http => {
-            code.files.extend([
-                ("main.go", text!("go/http.go")),
-                ("support/build.sh", text!("go/build-handler.sh")),
-                ("wasihttp/server.go", text!("go/wasihttp/server.go")),
-                ("wasihttp/server_wasip1.go", text!("go/wasihttp/server_wasip1.go")),
-            ]);
-            code.binaries.push((TYPES, HTTP_TYPES));
-            code.reuse = text!("reuse.txt");
+            code.usage = Some(text!("readme/go-http.md"));
+            // A second pod would have variables of its own.
+            code.values.push(("replicas: 2", "replicas: 1"));
         }
-        Template::Messages => {
-            code.files.extend([
-                ("main.go", text!("go/messages.go")),
-                ("support/build.sh", text!("go/build-handler.sh")),
-                ("messaging/messaging.go", text!("go/messaging/messaging.go")),
-                ("messaging/host_wasip1.go", text!("go/messaging/host_wasip1.go")),
-            ]);
-            code.binaries.push((TYPES, MESSAGE_TYPES));
-        }
-        Template::Job => {
-            code.files.extend([
-                ("main.go", text!("go/job.go")),
-                ("run.go", text!("go/run.go")),
-                ("support/build.sh", text!("go/build-job.sh")),
-            ]);
-            code.binaries.push((TYPES, RUN_TYPES));
-        }
+        Template::Messages => code.files.extend(MESSAGING),
+        Template::Job => {}
     }
     code
 }

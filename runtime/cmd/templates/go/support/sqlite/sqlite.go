@@ -2,7 +2,7 @@
 //
 //	db, err := sql.Open("sqlite", "default") // the file default.db in /var/lib/sqlite
 //
-// A transaction locks the whole database, so run no statement outside it meanwhile. A time.Time is stored as a string
+// During a transaction, the statements of other connections wait for up to 30 seconds. A time.Time is stored as a string
 // in the format of RFC 3339. On other platforms than WebAssembly the package does nothing, and a test can register
 // another driver.
 package sqlite

@@ -5,28 +5,26 @@ package messaging
 import (
 	"errors"
 	"strings"
+	"syscall"
 	"unsafe"
-
-	"{name}/internal/abi"
 )
 
 // These outlive the call of the handler, because the host reads them afterwards.
 var (
 	outcome struct {
 		tag   uint32
-		error abi.List
+		error syscall.HostList
 	}
 	failure []byte
 )
 
 //go:wasmimport wasmcloud:messaging/consumer@0.2.0 publish
-func hostPublish(subject string, body *byte, length, hasReplyTo uint32, replyTo string, result unsafe.Pointer)
+func hostPublish(subject string, body *byte, length, hasReplyTo uint32, replyTo string, result *syscall.HostResult)
 
 func init() {
 	Publish = func(subject string, body []byte) (err error) {
-		abi.WithArena(func() {
-			var r abi.Result
-			if hostPublish(subject, unsafe.SliceData(body), uint32(len(body)), 0, "", r.Pointer()); r.Tag(0) != 0 {
+		syscall.CallHost(func(r *syscall.HostResult) {
+			if hostPublish(subject, unsafe.SliceData(body), uint32(len(body)), 0, "", r); r.Tag(0) != 0 {
 				err = errors.New(r.List(4).String())
 			}
 		})
@@ -42,7 +40,7 @@ func handleMessage(subject string, body *byte, length, hasReplyTo uint32, replyT
 	if err := handler(Message{subject, unsafe.Slice(body, length), replyTo}); err != nil {
 		failure = []byte(strings.ToValidUTF8(err.Error(), "?"))
 		outcome.tag = 1
-		outcome.error = abi.ListOf(failure)
+		outcome.error = syscall.HostListOf(failure)
 	}
 	return unsafe.Pointer(&outcome)
 }

@@ -3,9 +3,12 @@
 package sqlite
 
 import (
+	"context"
 	"database/sql"
 	"database/sql/driver"
 	"io"
+	"strings"
+	"unicode"
 )
 
 func init() {
@@ -14,18 +17,22 @@ func init() {
 
 type sqliteDriver struct{}
 
+// Open leaves the node's connection to the first statement. Each of those takes memory, and database/sql opens one for
+// every goroutine that waits for its turn.
 func (sqliteDriver) Open(label string) (driver.Conn, error) {
-	handle, err := open(label)
-	if err != nil {
-		return nil, err
-	}
-	return &connection{handle}, nil
+	return &connection{label: label, turn: turn{database: turnsOf(label)}}, nil
 }
 
 // A connection is also its own transaction.
-type connection struct{ handle uint32 }
+type connection struct {
+	label string
+	// handle is 0 until the first statement.
+	handle uint32
+	turn   turn
+}
 
 func (c *connection) Prepare(query string) (driver.Stmt, error) { return statement{c, query}, nil }
+func (c *connection) Ping(context.Context) error                { return c.run("SELECT 1") }
 func (c *connection) Begin() (driver.Tx, error)                 { return c, c.run("BEGIN") }
 func (c *connection) Rollback() error                           { return c.run("ROLLBACK") }
 
@@ -39,16 +46,63 @@ func (c *connection) Commit() error {
 }
 
 func (c *connection) Close() error {
-	hostClose(c.handle)
+	if c.handle != 0 {
+		hostClose(c.handle)
+	}
+	c.turn.release()
 	return nil
 }
 
 func (c *connection) run(query string) error {
-	result, err := execute(c.handle, query, nil)
+	result, err := c.execute(query, nil)
 	if err != nil {
 		return err
 	}
 	return result.Close()
+}
+
+// execute runs a statement in the connection's turn, which lasts until the end of a transaction.
+func (c *connection) execute(query string, arguments []driver.Value) (result *rows, err error) {
+	wasInTransaction := c.turn.isHeld
+	if err := c.turn.take(); err != nil {
+		return nil, err
+	}
+	if c.handle == 0 {
+		if c.handle, err = open(c.label); err != nil {
+			c.turn.release()
+			return nil, err
+		}
+	}
+	result, err = execute(c.handle, query, arguments)
+	isInTransaction := wasInTransaction
+	// An error may roll a transaction back.
+	if mayControlTransaction(query) || err != nil && wasInTransaction {
+		isInTransaction = c.isInTransaction()
+	}
+	if !isInTransaction {
+		c.turn.release()
+	}
+	return result, err
+}
+
+// The interface has no call for this, but transactions do not nest.
+func (c *connection) isInTransaction() bool {
+	if _, err := execute(c.handle, "BEGIN", nil); err != nil {
+		return strings.Contains(err.Error(), "within a transaction")
+	}
+	_, err := execute(c.handle, "ROLLBACK", nil)
+	return err != nil
+}
+
+func mayControlTransaction(query string) bool {
+	for word := range strings.FieldsFuncSeq(query, func(r rune) bool { return !unicode.IsLetter(r) }) {
+		for _, keyword := range [...]string{"BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"} {
+			if strings.EqualFold(word, keyword) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 type statement struct {
@@ -62,7 +116,7 @@ func (statement) Close() error { return nil }
 func (statement) NumInput() int { return -1 }
 
 func (s statement) Query(arguments []driver.Value) (driver.Rows, error) {
-	return execute(s.connection.handle, s.query, arguments)
+	return s.connection.execute(s.query, arguments)
 }
 
 func (s statement) Exec(arguments []driver.Value) (driver.Result, error) {
@@ -71,6 +125,7 @@ func (s statement) Exec(arguments []driver.Value) (driver.Result, error) {
 		return nil, err
 	}
 	defer unread.Close()
+	// This reads no table, so it needs no turn.
 	counts, err := execute(s.connection.handle, "SELECT last_insert_rowid(), changes()", nil)
 	if err != nil {
 		return nil, err

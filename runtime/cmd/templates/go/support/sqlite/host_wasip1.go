@@ -9,21 +9,20 @@ import (
 	"fmt"
 	"math"
 	"runtime"
+	"syscall"
 	"time"
 	"unicode/utf8"
 	"unsafe"
-
-	"{name}/internal/abi"
 )
 
 //go:wasmimport fermyon:spin/sqlite@2.0.0 [static]connection.open
-func hostOpen(label string, result unsafe.Pointer)
+func hostOpen(label string, result *syscall.HostResult)
 
 //go:wasmimport sampan:sqlite/streaming@0.1.0 query
-func hostQuery(connection uint32, statement string, parameters unsafe.Pointer, count uint32, maxBytes uint64, result unsafe.Pointer)
+func hostQuery(connection uint32, statement string, parameters unsafe.Pointer, count uint32, maxBytes uint64, result *syscall.HostResult)
 
 //go:wasmimport sampan:sqlite/streaming@0.1.0 [method]cursor.next
-func hostNext(self uint32, result unsafe.Pointer)
+func hostNext(self uint32, result *syscall.HostResult)
 
 //go:wasmimport sampan:sqlite/streaming@0.1.0 [resource-drop]cursor
 func hostCloseCursor(self uint32)
@@ -40,19 +39,19 @@ const (
 	null
 )
 
-// A value is that variant. The payload of a text or a blob is an abi.List.
+// A value is that variant. The payload of a text or a blob is a list.
 type value struct {
 	tag     uint8
 	payload uint64
 }
 
-func (v *value) list() *abi.List { return (*abi.List)(unsafe.Pointer(&v.payload)) }
+func (v *value) list() *syscall.HostList { return (*syscall.HostList)(unsafe.Pointer(&v.payload)) }
 
 func open(label string) (handle uint32, err error) {
-	abi.WithArena(func() {
-		var r abi.Result
-		if hostOpen(label, r.Pointer()); r.Tag(0) != 0 {
-			err = toError(&r)
+	syscall.CallHost(func(r *syscall.HostResult) {
+		if hostOpen(label, r); r.Tag(0) != 0 {
+			err = toError(r)
+			return
 		}
 		handle = r.Word(4)
 	})
@@ -69,15 +68,14 @@ func execute(handle uint32, statement string, arguments []driver.Value) (result 
 			return nil, err
 		}
 	}
-	abi.WithArena(func() {
-		var r abi.Result
-		hostQuery(handle, statement, unsafe.Pointer(unsafe.SliceData(parameters)), uint32(len(parameters)), math.MaxUint64, r.Pointer())
+	syscall.CallHost(func(r *syscall.HostResult) {
+		hostQuery(handle, statement, unsafe.Pointer(unsafe.SliceData(parameters)), uint32(len(parameters)), math.MaxUint64, r)
 		if r.Tag(0) != 0 {
-			err = toError(&r)
+			err = toError(r)
 			return
 		}
 		result = &rows{remaining: toRows(r.List(12)), hasCursor: r.Tag(20) != 0, cursor: r.Word(24)}
-		for _, name := range abi.Elements[abi.List](r.List(4)) {
+		for _, name := range syscall.HostElements[syscall.HostList](r.List(4)) {
 			result.columns = append(result.columns, name.String())
 		}
 	})
@@ -86,10 +84,9 @@ func execute(handle uint32, statement string, arguments []driver.Value) (result 
 
 // nextRows returns no rows at the end of the result.
 func nextRows(cursor uint32) (page [][]driver.Value, err error) {
-	abi.WithArena(func() {
-		var r abi.Result
-		if hostNext(cursor, r.Pointer()); r.Tag(0) != 0 {
-			err = toError(&r)
+	syscall.CallHost(func(r *syscall.HostResult) {
+		if hostNext(cursor, r); r.Tag(0) != 0 {
+			err = toError(r)
 			return
 		}
 		page = toRows(r.List(4))
@@ -97,10 +94,10 @@ func nextRows(cursor uint32) (page [][]driver.Value, err error) {
 	return page, err
 }
 
-func toRows(lists abi.List) (page [][]driver.Value) {
-	for _, list := range abi.Elements[abi.List](lists) {
+func toRows(lists syscall.HostList) (page [][]driver.Value) {
+	for _, list := range syscall.HostElements[syscall.HostList](lists) {
 		var row []driver.Value
-		for _, cell := range abi.Elements[value](list) {
+		for _, cell := range syscall.HostElements[value](list) {
 			row = append(row, fromValue(cell))
 		}
 		page = append(page, row)
@@ -140,7 +137,7 @@ func toValue(argument driver.Value) (v value, content []byte, err error) {
 	default:
 		return v, nil, fmt.Errorf("sqlite: unsupported type %T", argument)
 	}
-	*v.list() = abi.ListOf(content)
+	*v.list() = syscall.HostListOf(content)
 	return v, content, nil
 }
 
@@ -153,12 +150,12 @@ func fromValue(v value) driver.Value {
 	case text:
 		return v.list().String()
 	case blob:
-		return bytes.Clone(abi.Elements[byte](*v.list()))
+		return bytes.Clone(syscall.HostElements[byte](*v.list()))
 	}
 	return nil
 }
 
-func toError(r *abi.Result) error {
+func toError(r *syscall.HostResult) error {
 	cases := [...]string{"no such database", "access denied", "invalid connection", "the database is full"}
 	if tag := int(r.Tag(4)); tag < len(cases) {
 		return errors.New("sqlite: " + cases[tag])
