@@ -338,7 +338,8 @@ impl Library {
         let _lock = self.lock()?;
         let staging = tempfile::tempdir_in(&self.tmp)
             .map_err(LibraryError::io("creating a directory in", &self.tmp))?;
-        let found = import::read(source, wanted, staging.path()).map_err(|fault| fault.of(file))?;
+        let mut index = Index::clone(&*self.index()?);
+        let found = import::read(source, wanted, &index, staging.path()).map_err(|fault| fault.of(file))?;
         if let Some(digest) = reference.digest()
             && !found.digests.iter().any(|found| found.to_string() == digest)
         {
@@ -356,7 +357,6 @@ impl Library {
         let blobs_path = &self.blobs;
         durable::sync_directory(blobs_path).map_err(LibraryError::io("writing", blobs_path))?;
         let stored = self.stored_image(&record);
-        let mut index = Index::clone(&*self.index()?);
         index.add(reference, record);
         self.write(&index)?;
         let written = index.find_by_id(&found.id);

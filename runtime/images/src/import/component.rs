@@ -15,6 +15,7 @@ use wit_component::ComponentEncoder;
 
 use super::super::error::ImportError;
 use super::{Blob, ImportedComponent, ImportedModule, limits, spin_v1};
+use crate::index::Component;
 use crate::{
     DebugInfo, Digest, Flavor, ImageConfig, Stripped, Unrunnable, allows_reuse, detect, memory, shape,
 };
@@ -45,6 +46,16 @@ impl Module {
                 Ok(module)
             }
             read => read,
+        }
+    }
+
+    /// A module that the library has already, as that of this component.
+    pub(super) fn stored(blob: Blob, component: &Component) -> Self {
+        Self {
+            source: blob.digest,
+            blob,
+            flavor: component.flavor,
+            allows_reuse: component.config.allows_reuse,
         }
     }
 

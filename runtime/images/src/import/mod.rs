@@ -33,6 +33,7 @@ pub use self::spin::{SPIN_TEMPLATE, SPIN_VARIABLE, SpinBuild, SpinImage, SpinMan
 pub(crate) use self::spin::{Upgrade, upgrade};
 use super::Reference;
 use super::error::ImportError;
+use super::index::Index;
 use crate::{Digest, Flavor, ImageConfig, embedded};
 
 /// A blob in a file of its own, whose digest was checked.
@@ -110,14 +111,15 @@ impl ImportedImage {
 }
 
 /// Reads the image in a file or directory. `wanted` selects one if there are several; files are
-/// unpacked to `staging`.
+/// unpacked to `staging`. `index` has the images that are stored already.
 pub(crate) fn read(
     from: &ImageSource,
     wanted: &Reference,
+    index: &Index,
     staging: &Path,
 ) -> Result<ImportedImage, ImportError> {
     if let Some(directory) = from.directory()? {
-        return parts::read(from, directory, staging);
+        return parts::read(from, directory, index, staging);
     }
     let path = from.file.as_path();
     if let Some(manifest) = SpinManifest::find(path).filter(|_| !source::is_image(path)) {

@@ -13,6 +13,7 @@ use super::component::Module;
 use super::{Blob, ImportedComponent, ImportedImage, ImportedModule, blob_of, limits, source};
 use crate::embedded::{self, ENGINE};
 use crate::error::ImportError;
+use crate::index::Index;
 use crate::{Digest, ImageConfig, LibraryError};
 
 /// Where a container has the files.
@@ -71,10 +72,11 @@ impl ImageSource {
     }
 }
 
-/// Reads the module of a source, and packs its directory into `staging`.
+/// Reads the module of a source, and packs its directory into `staging`. `index` has the images that are stored already.
 pub(super) fn read(
     from: &ImageSource,
     directory: &Path,
+    index: &Index,
     staging: &Path,
 ) -> Result<ImportedImage, ImportError> {
     let files = pack(directory, staging)?;
@@ -87,11 +89,21 @@ pub(super) fn read(
     } else if from.file.is_dir() || source::kind(&from.file)? != source::Kind::Module {
         return Err(ImportError::broken(format!("files can be added only to a module or to {ENGINE}")));
     } else {
-        let module = Module::read(&from.file, staging)?;
+        let module = read_module(&from.file, index, staging)?;
         (module.source, module.with(config, Some(files)))
     };
     let id = image_id(&module, &archive);
     Ok(ImportedImage { id, digests: BTreeSet::new(), first, others: Vec::new(), documents: Vec::new() })
+}
+
+/// Reads a module, unless an image with other files has it. Validating an interpreter would delay each change of them.
+fn read_module(file: &Path, index: &Index, staging: &Path) -> Result<Module, ImportError> {
+    let blob = blob_of(file)?;
+    let mut stored = index.images.iter().map(|record| &record.content.first);
+    match stored.find(|known| known.module == blob.digest && known.config.read_only_directory.is_some()) {
+        Some(known) => Ok(Module::stored(blob, known)),
+        None => Module::read(file, staging),
+    }
 }
 
 fn digest(file: &Path) -> Result<Digest, ImportError> {

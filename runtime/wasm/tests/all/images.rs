@@ -323,6 +323,10 @@ fn a_directory_is_a_blob_beside_its_module() {
     let second = place.library.import_from("app:2", &source).unwrap();
     assert_ne!(second.info.id, first.info.id);
     assert_eq!((second.module.digest, place.blobs()), (first.module.digest, 3));
+    assert_eq!(second.module.flavor, Flavor::CoreP1);
+
+    place.file("a.wasm", &component());
+    assert_eq!(place.library.import_from("app:2", &source).unwrap().module.flavor, Flavor::CommandP2);
 }
 
 #[test]
