@@ -14,11 +14,12 @@ const INSTANCE_FOLDER: &str =
 pub(super) fn code(template: Template) -> Code {
     let mut code = Code {
         files: vec![
-            ("support/build.sh", text!("python/build.sh")),
+            ("support/build.sh", text!("python/support/build.sh")),
             ("requirements.txt", text!("python/requirements.txt")),
             ("support/__init__.py", text!("python/support/__init__.py.txt")),
             ("support/bodies.py", text!("python/support/bodies.py.txt")),
             ("support/build.py", text!("python/support/build.py.txt")),
+            ("support/bytecode.py", text!("python/support/bytecode.py.txt")),
             ("support/database.py", text!("python/support/database.py.txt")),
             ("support/entry.py", text!("python/support/entry.py.txt")),
             ("support/files.py", text!("python/support/files.py.txt")),
@@ -27,12 +28,14 @@ pub(super) fn code(template: Template) -> Code {
             ("support/locks.py", text!("python/support/locks.py.txt")),
             ("support/native.base64", text!("python/support/native.base64")),
             ("support/preload.py", text!("python/support/preload.py.txt")),
+            ("support/sources.py", text!("python/support/sources.py.txt")),
             ("support/sqlite.py", text!("python/support/sqlite.py.txt")),
             ("support/ssl.py", text!("python/support/ssl.py.txt")),
             ("support/timezone.py", text!("python/support/timezone.py.txt")),
             ("support/unsupported.py", text!("python/support/unsupported.py.txt")),
         ],
         module: "app.wasm",
+        layer: Some("venv/app"),
         // Python has no client of its own for HTTPS.
         values: vec![(WORLD, "  import wasi:http/outgoing-handler@0.2.12;\n{world}\n")],
         needs: "It requires Python 3.10 or later.",
@@ -49,7 +52,6 @@ pub(super) fn code(template: Template) -> Code {
             ]);
             code.values.push((WORLD, HTTP_WORLD));
             code.mounts = INSTANCE_FOLDER;
-            code.reuse = text!("reuse.txt");
         }
         Template::Messages => {
             code.files.extend([("app.py", text!("python/messages.py.txt")), MESSAGING_INTERFACE]);

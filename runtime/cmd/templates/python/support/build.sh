@@ -3,4 +3,4 @@ set -e
 if [ ! -x venv/bin/pip ]; then
   python3 -m venv venv || { echo "install Python 3.10 or later with venv, which is python3-venv on Debian" >&2; exit 1; }
 fi
-venv/bin/python -B -m support.build
+exec venv/bin/python -B -m support.build
