@@ -5,4 +5,3 @@ if command -v "${SAMPAN:-sampan}" >/dev/null || [ ! -d support ]; then
   "${SAMPAN:-sampan}" sdk "{lang}" --template "{template}"
 fi
 sh support/build.sh
-# {reuse}

@@ -95,8 +95,7 @@ mod tests {
             files.iter().map(|(path, content)| (*path, String::from_utf8_lossy(content))).collect();
         for (path, text) in &texts {
             // The support code has format strings of its own.
-            let common =
-                "name needs usage growing module layer ignored reuse mounts lang template dependencies";
+            let common = "name needs usage growing module layer ignored mounts lang template dependencies";
             let placeholders = if path.starts_with(SUPPORT) { "world model" } else { common };
             for placeholder in placeholders.split(' ') {
                 assert!(!text.contains(&format!("{{{placeholder}}}")), "{path}: {placeholder}");

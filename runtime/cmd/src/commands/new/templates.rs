@@ -53,8 +53,6 @@ struct Code {
     mounts: &'static str,
     /// The last lines of `.gitignore`.
     ignored: &'static str,
-    /// The end of `build.sh`, if that allows the reuse of instances.
-    reuse: &'static str,
     /// The sentence that lists the tools for building the project.
     needs: &'static str,
     /// The README's section on trying the project, in place of the template's common one.
@@ -129,7 +127,6 @@ pub(super) fn files(name: &str, language: Language, template: Option<Template>) 
         ("{module}", code.module),
         ("# {layer}\n", &layer),
         ("# {ignored}\n", code.ignored),
-        ("# {reuse}\n", code.reuse),
         ("# {mounts}\n", code.mounts),
         ("\"{lang}\"", &language_name),
         ("\"{template}\"", &template_name),
