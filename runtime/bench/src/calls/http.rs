@@ -55,7 +55,7 @@ const CASES: [Case; 5] = [
 ];
 
 /// The processes that serve a URL, and that URL.
-type Server<'a> = (&'a [u32], &'a str);
+pub(super) type Server<'a> = (&'a [u32], &'a str);
 
 pub(super) async fn handlers(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     prepare(bench)?;
@@ -115,7 +115,7 @@ fn prepare(bench: &Bench<'_>) -> Result<(), BenchError> {
 }
 
 /// Adds the row of two servers' CPU times for a request.
-fn compare(
+pub(super) fn compare(
     bench: &mut Bench<'_>,
     what: String,
     own: Server<'_>,

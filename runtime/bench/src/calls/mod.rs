@@ -5,6 +5,7 @@ mod commands;
 mod firmware;
 mod guests;
 mod http;
+mod languages;
 mod messages;
 mod outgoing;
 
@@ -75,6 +76,7 @@ pub(crate) async fn run(options: Options<'_>) -> Result<(), BenchError> {
     outgoing::requests(&mut bench).await?;
     messages::handler(&mut bench).await?;
     commands::run(&mut bench).await?;
+    languages::templates(&mut bench).await?;
 
     bench.rows.sort_by(|one, other| (other.own / other.peer).total_cmp(&(one.own / one.peer)));
     for Row { what, own, peer, aim } in &bench.rows {
