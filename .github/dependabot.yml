@@ -34,6 +34,14 @@ updates:
         patterns: ["*"]
 
   - package-ecosystem: npm
+    directory: /runtime/cmd/templates/js/support
+    schedule:
+      interval: weekly
+    groups:
+      bundling:
+        patterns: ["*"]
+
+  - package-ecosystem: npm
     directory: /.ci/requirements/languages
     schedule:
       interval: weekly

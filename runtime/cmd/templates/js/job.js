@@ -1,6 +1,2 @@
-export const run = {
-  // The Job fails if this throws.
-  async run() {
-    console.log(`${process.env.GREETING ?? "Hi"} from JavaScript, in a job`);
-  },
-};
+// The program ends when its work is done. The Job fails if it throws.
+console.log(`${process.env.GREETING ?? "Hi"} from JavaScript, in a job`);

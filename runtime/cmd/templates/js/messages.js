@@ -1,10 +1,10 @@
-import { publish } from "wasmcloud:messaging/consumer@0.2.0";
+import { publish } from "sampan";
 
-export const handler = {
-  // Handles each message, in a new instance. After an exception, the message is delivered again.
-  async handleMessage({ subject, body }) {
-    console.log(`received ${body.length} bytes on ${subject}`);
-    const text = `${process.env.GREETING ?? "Hi"} from JavaScript, ${new TextDecoder().decode(body)}`;
-    publish({ subject: "{name}/greetings", body: new TextEncoder().encode(text) });
+/** @type {import("sampan").Messages} */
+export const messages = {
+  // Handles each message of this topic filter. After an exception, the message is tried again.
+  "{name}/names": async (message) => {
+    console.log(`received ${message.payload.length} bytes on ${message.topic}`);
+    await publish("{name}/greetings", `${process.env.GREETING ?? "Hi"} from JavaScript, ${message.text()}`);
   },
 };

@@ -1,13 +1,14 @@
 import { env } from "node:process";
+import { config, sqlite } from "sampan";
 import semver from "semver";
-import * as config from "wasi:config/store@0.2.0-rc.1";
-import { Database } from "./support/database.js";
 
 export { fail } from "./checks/failure.js";
 
 // The top level has the pod's variables and configuration.
 const upstream = env.UPSTREAM ?? "none";
 if (upstream !== config.get("UPSTREAM")) throw new Error(`UPSTREAM is ${upstream}`);
+
+const database = sqlite.open();
 
 export async function relay(url, note) {
   const response = await fetch(url, { method: "POST", headers: { "x-note": "yes" }, body: note });
@@ -16,9 +17,8 @@ export async function relay(url, note) {
 }
 
 export function process(note) {
-  const database = new Database();
   database.execute("CREATE TABLE IF NOT EXISTS notes (body, title, size, weight, absent)");
-  database.execute("INSERT INTO notes VALUES (?, ?, ?, ?, ?)", note, semver.clean("v1.2.3"), -(2 ** 40), 0.5, null);
+  database.execute("INSERT INTO notes VALUES (?, ?, ?, ?, ?)", [note, semver.clean("v1.2.3"), -(2 ** 40), 0.5, null]);
   const [{ body, ...rest }] = database.execute("SELECT * FROM notes WHERE rowid = last_insert_rowid()");
   if (JSON.stringify(rest) !== '{"title":"1.2.3","size":-1099511627776,"weight":0.5,"absent":null}') throw new Error("wrong row");
   try {
@@ -30,10 +30,9 @@ export function process(note) {
   let last;
   for (last of database.iterate("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 40000) SELECT i FROM n"));
   if (last.i !== 40000) throw new Error("a large result lacks rows");
-  database.close();
   return relay(upstream, body);
 }
 
 export function count() {
-  return new Database().execute("SELECT count(*) AS count FROM notes")[0].count;
+  return database.execute("SELECT count(*) AS count FROM notes")[0].count;
 }

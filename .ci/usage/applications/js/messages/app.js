@@ -1,10 +1,14 @@
-import { publish } from "wasmcloud:messaging/consumer@0.2.0";
+// This has the form of a script for sampan/js.
+import { publish } from "sampan";
 import * as notes from "./notes.js";
+import page from "./page.html";
+import topics from "./topics.json";
 
-export const handler = {
-  async handleMessage({ body }) {
-    if (!(body instanceof Uint8Array)) throw new TypeError("the body is no Uint8Array");
-    if (new TextDecoder().decode(body) === "fail") notes.fail();
-    publish({ subject: "my-app/greetings", body: await notes.process(body) });
+if (page !== "<h1>Zwölf</h1>\n") throw new Error(`the page is ${page}`);
+
+export const messages = {
+  [topics.names]: async (message) => {
+    if (message.text() === "fail") notes.fail();
+    await publish(topics.greetings, await notes.process(message.payload));
   },
 };

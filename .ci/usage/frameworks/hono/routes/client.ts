@@ -21,6 +21,7 @@ export default new Hono()
     const headers = ["authorization", "content-type", "x-note"].map((key) => c.req.header(key) ?? "none");
     return c.text([c.req.method, ...headers, await c.req.text()].join(" "));
   })
+  .all("/length", (c) => c.json([c.req.header("content-length"), c.req.header("transfer-encoding")]))
   .all("/moved/:status", (c) => c.redirect("../target", Number(c.req.param("status")) as 301))
   .all("/away", (c) => c.redirect(`${otherOrigin}/client/target`))
   .all("/loop", (c) => c.redirect("loop"))

@@ -4,7 +4,7 @@ import { basicAuth } from "hono/basic-auth";
 import { bearerAuth } from "hono/bearer-auth";
 import { bodyLimit } from "hono/body-limit";
 import { compress } from "hono/compress";
-import { contextStorage, getContext } from "hono/context-storage";
+import { contextStorage, getContext, tryGetContext } from "hono/context-storage";
 import { deleteCookie, getCookie, getSignedCookie, setCookie, setSignedCookie } from "hono/cookie";
 import { cors } from "hono/cors";
 import { csrf } from "hono/csrf";
@@ -47,6 +47,27 @@ export default new Hono()
   .get("/context", contextStorage(), async (c) => {
     await sleep(1);
     return c.text(getContext().req.path);
+  })
+  .get("/contexts/:delay", contextStorage(), async (c) => {
+    const delay = Number(c.req.param("delay"));
+    const isOwn = () => getContext().req.path === c.req.path;
+    async function* generate() {
+      await sleep(delay);
+      yield isOwn();
+    }
+    const outcomes: unknown[] = [await sleep(delay).then(isOwn), await { then: (resolve: (value: boolean) => void) => resolve(isOwn()) }];
+    for await (const outcome of generate()) outcomes.push(outcome, isOwn());
+    for (const start of [setTimeout, setImmediate, queueMicrotask, process.nextTick]) {
+      outcomes.push(await new Promise((resolve) => start(() => resolve(isOwn()))));
+    }
+    return c.json(outcomes.every(Boolean) && outcomes.length);
+  })
+  .get("/contexts", async (c) => {
+    const origin = `http://127.0.0.1:${process.env.PORT}`;
+    const request = async (delay: number) => (await fetch(`${origin}/middleware/contexts/${delay}`)).text();
+    const responses = await Promise.all([40, 5, 30, 10, 20, 1].map(request));
+    // This request has no context, although the others had theirs meanwhile.
+    return c.json([responses, tryGetContext() === undefined]);
   })
   .get("/exception", () => {
     throw new HTTPException(418, { message: "No coffee" });

@@ -1,12 +1,19 @@
 // What applications and their packages use beside Hono.
 import assert from "node:assert";
-import { createHash, createHmac, randomBytes } from "node:crypto";
+import strict from "node:assert/strict";
+import { createHash, createHmac, pbkdf2, randomBytes } from "node:crypto";
+import { channel } from "node:diagnostics_channel";
 import { EventEmitter } from "node:events";
 import path from "node:path";
+import { performance } from "node:perf_hooks";
 import { env } from "node:process";
+import { parse } from "node:querystring";
 import { Readable } from "node:stream";
+import { StringDecoder } from "node:string_decoder";
+import timers from "node:timers";
 import { setTimeout as sleep } from "node:timers/promises";
-import { format } from "node:util";
+import { fileURLToPath } from "node:url";
+import { format, inspect, promisify, types } from "node:util";
 import { Hono } from "hono";
 
 const bytes = new Uint8Array([0, 127, 128, 255]);
@@ -21,6 +28,25 @@ const checks: Record<string, () => unknown> = {
     emitter.emit("note", await sleep(1, "slept"));
     assert.deepStrictEqual(await Readable.from(["a", "b"]).toArray(), ["a", "b"]);
     return [events, path.join("a", "..", "b"), format("%s:%d", "a", 1), env.GREETING];
+  },
+  encodings() {
+    const target = Buffer.alloc(6, 1);
+    const written = [target.write("aöö", 1, 4), target.write("_w", 5, "base64url"), target.write("ö", 6)];
+    const parts = [target.toString("utf8", 1, 4), target.toString("hex", -1, 99), target.toString("base64", 2), target.toString("latin1", 4, 2)];
+    return [written, parts, Buffer.from("\ufeff\ud800").toString(), Buffer.byteLength("😀ö"), Buffer.from("-_8", "base64url"), `${target}`];
+  },
+  async utilities() {
+    const published: unknown[] = [];
+    channel("notes").subscribe((note) => published.push(note));
+    channel("notes").publish("note");
+    clearTimeout(timers.setTimeout(() => published.push("cleared"), 1));
+    const before = performance.now();
+    await sleep(20);
+    await promisify(setTimeout)(20);
+    strict.throws(() => strict.equal(1, "1"));
+    const key = await promisify(pbkdf2)("zwölf", "salt", 4096, 40, "sha256");
+    const texts = [inspect(new Map([[1, { a: 2n }]])), new StringDecoder().write(Buffer.from("aö").subarray(0, 2)), fileURLToPath("file:///a%20b")];
+    return [published, performance.now() - before > 35, key.toString("hex"), texts, parse("a=1&a=2"), types.isDate(new Date())];
   },
   headers() {
     const headers = new Headers({ B: " 1 ", a: "ö" });

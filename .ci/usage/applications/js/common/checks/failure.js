@@ -1,4 +1,3 @@
-// jco rewrites a file that has such an expression.
 const LETTERS = /\p{L}+/u;
 
 export function fail() {

@@ -1,4 +1,0 @@
-// The module's entry point.
-import { handle } from "./server.js";
-
-export const incomingHandler = { handle };
