@@ -35,7 +35,7 @@ pub(crate) fn materialise(plan: &Plan, contents: &Contents, mut mounter: Mounter
         Root::Mounted(entry) => entry.clone(),
         Root::Writable | Root::ReadOnly => {
             if let Some(archive) = &contents.image {
-                unpack(archive, &own.directory)?;
+                unpack(archive, contents, &own.directory)?;
             }
             private_entry(&own.directory, "/", plan.root == Root::ReadOnly)?
         }
@@ -68,7 +68,7 @@ pub(crate) fn materialise(plan: &Plan, contents: &Contents, mut mounter: Mounter
 }
 
 /// Unpacks an image's files as the root directory.
-fn unpack(archive: &Path, own: &Path) -> io::Result<()> {
+fn unpack(archive: &Path, contents: &Contents, own: &Path) -> io::Result<()> {
     let root = own.join("root");
     if root.exists() {
         return Ok(());
@@ -78,7 +78,12 @@ fn unpack(archive: &Path, own: &Path) -> io::Result<()> {
     let _ = fs::remove_dir_all(&making);
     fs::create_dir_all(&making)?;
     let reader = zstd::stream::read::Decoder::new(fs::File::open(archive)?)?;
+    let mut reader = sampan_images::TarReader::new(reader);
+    if contents.read_only_directory.is_some() {
+        // Such an archive has the same time in each version, so a web server would tell clients that a changed file is unchanged.
+        reader = reader.without_times();
+    }
     // `unpack` does not write through links that lead out of the directory.
-    sampan_images::TarReader::new(reader).unpack(&making)?;
+    reader.unpack(&making)?;
     fs::rename(&making, &root)
 }

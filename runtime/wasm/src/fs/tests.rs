@@ -158,6 +158,24 @@ fn a_read_only_directory_of_an_image_still_takes_mounts() {
 }
 
 #[test]
+fn the_files_of_an_images_read_only_directory_have_the_time_of_their_container() {
+    let mut archive = tar::Builder::new(zstd::stream::write::Encoder::new(Vec::new(), 1).unwrap());
+    let mut header = tar::Header::new_gnu();
+    header.set_mode(0o644);
+    header.set_size(0);
+    header.set_mtime(1);
+    archive.append_data(&mut header, "app/site.css", &b""[..]).unwrap();
+    let image = archive.into_inner().unwrap().finish().unwrap();
+    for (read_only_directory, is_new) in [(Some("/app"), true), (None, false)] {
+        let mut node = Node { read_only_directory, ..Node::new() };
+        fs::write(node.image.insert(node.directory.path().join("image")), &image).unwrap();
+        node.materialise(&[], false).unwrap();
+        let modified = |path: &str| fs::metadata(node.path(path)).unwrap().modified().unwrap();
+        assert_eq!(modified("own/root/app/site.css") >= modified("image"), is_new);
+    }
+}
+
+#[test]
 fn an_images_files_are_there_and_mounts_lie_among_them() {
     let mut archive = tar::Builder::new(zstd::stream::write::Encoder::new(Vec::new(), 1).unwrap());
     let mut header = tar::Header::new_gnu();
