@@ -101,12 +101,14 @@ mod tests {
                 assert!(!text.contains(&format!("{{{placeholder}}}")), "{path}: {placeholder}");
             }
             for line in text.lines().map(str::trim) {
-                if let Some(named) = line.strip_prefix("#include \"").or_else(|| line.strip_prefix("cat ")) {
-                    let named = named.split(['"', ' ']).next().unwrap();
-                    let beside = Path::new(path).with_file_name(named);
-                    let is_there =
-                        texts.iter().any(|(other, _)| Path::new(other) == beside || *other == named);
-                    assert!(is_there || named.starts_with('>'), "{path}: {line}");
+                if let Some(named) = line.strip_prefix("#include \"") {
+                    let beside = Path::new(path).with_file_name(named.split('"').next().unwrap());
+                    assert!(files.contains_key(beside.to_str().unwrap()), "{path}: {line}");
+                }
+                for named in
+                    line.split(' ').filter(|word| line.starts_with("cat ") && word.starts_with(SUPPORT))
+                {
+                    assert!(files.contains_key(named), "{path}: {line}");
                 }
                 let interface = line.strip_prefix("import ").or_else(|| line.strip_prefix("export "));
                 if let Some(interface) = interface.filter(|_| path.ends_with("/world.wit")) {
@@ -178,6 +180,7 @@ mod tests {
                 let folder = parent.path().join(format!("{lang:?}/{template:?}/my-app"));
                 let args = NewArgs { folder: folder.clone(), lang, template: Some(template) };
                 assert_eq!(run(&args).unwrap(), ExitCode::SUCCESS);
+                std::os::unix::fs::symlink("/bin/sh", folder.join("sh")).unwrap();
                 let mut build = std::process::Command::new("/bin/sh");
                 let output = build
                     .arg("build.sh")
