@@ -14,6 +14,7 @@ unsupported="sampan's support code does not fit $version: upgrade sampan, or use
 
 work=$(mktemp -d)
 trap 'rm -r "$work"' EXIT
+trap 'exit 1' INT TERM
 # Go refuses to overlay a toolchain that it has downloaded, unless that has another path.
 ln -s "$(go env GOROOT)" "$work/go"
 cp -R support/_overlay "$work/overlay"
@@ -63,4 +64,5 @@ if ! build -buildmode=c-shared -o "$work/app.wasm" "$@"; then
   exit 1
 fi
 # The custom section has the types of the imports and the export, from which sampan makes a component.
-cat "$work/app.wasm" support/component-type.bin >app.wasm
+cat support/component-type.bin >>"$work/app.wasm"
+mv "$work/app.wasm" app.wasm
