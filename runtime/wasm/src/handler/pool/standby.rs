@@ -49,7 +49,7 @@ impl Start {
 
 impl Pool {
     /// Puts an instance on standby, unless it should end now. The future returns when it must end.
-    pub(super) fn begin_standby<'a>(&'a self, start: &Start) -> Option<BoxFuture<'a, ()>> {
+    pub(super) fn begin_standby(&self, start: &Start) -> Option<BoxFuture<'_, ()>> {
         let Start::Costly(superseded) = start else { return None };
         let superseded = superseded.clone();
         let permit = self.standby.try_acquire().ok()?;
