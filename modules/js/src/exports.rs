@@ -49,6 +49,18 @@ impl Exports {
         Ok(())
     }
 
+    /// Finds an export of a project without handlers that was meant to be called.
+    pub fn check_job(&self) -> Result<(), String> {
+        self.check_spelling()?;
+        match self.unknown.iter().find(|name| ["default", "fetch", "handler", "run"].contains(&name.as_str()))
+        {
+            Some(name) => Err(format!(
+                "nothing calls the export {name:?}: a job works at its top level, and a server exports default {{ fetch }}, messages or schedules"
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Checks the result of the call `load`.
     pub fn read(
         values: Vec<Plain>,
@@ -86,6 +98,16 @@ impl Exports {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_with_an_entry_point_that_nothing_calls_is_refused() {
+        for (name, is_valid) in
+            [("run", false), ("default", false), ("mesages", false), ("parseReport", true)]
+        {
+            let exports = Exports { unknown: vec![name.to_owned()], ..Exports::default() };
+            assert_eq!(exports.check_job().is_ok(), is_valid, "{name}");
+        }
+    }
 
     #[test]
     fn only_a_misspelling_of_a_missing_handler_is_refused() {

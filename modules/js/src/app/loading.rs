@@ -84,7 +84,7 @@ impl App {
         let exports = Exports::read(values, &source, &self.versions.zones, unix_time().as_secs())?;
         // Such a project would end at once, as a job that has succeeded.
         if self.limits.mode == Mode::Project && !exports.has_handlers() {
-            exports.check_spelling()?;
+            exports.check_job()?;
         }
         // Version 0.5 ran scripts with such an export, so only an edit that brings one into a running script is refused.
         if let Err(mistake) = exports.check_spelling()
@@ -113,7 +113,9 @@ impl App {
     }
 
     fn accept(&mut self, exports: Exports, now: Instant) -> io::Result<()> {
-        self.call(Call::Stop, "stop", vec![Plain::flag(false)]);
+        if self.versions.current.is_some() {
+            self.call(Call::Stop, "stop", vec![Plain::flag(false)]);
+        }
         let is_edit = self.versions.accept(now);
         self.log_exports(&exports);
         let earlier = |expression: &String| {

@@ -139,7 +139,12 @@ impl App {
             None => self.drain()?,
         };
         let closing = shutdown::grace_left().map_or(CLOSING_TIME, |grace| CLOSING_TIME.min(grace / 2));
-        self.broker.into_iter().for_each(|broker| broker.close(closing));
+        let is_job = self.is_job();
+        let is_delivered = self.broker.is_none_or(|broker| broker.close(closing));
+        if is_job && code == 0 && !is_delivered {
+            error!(target: "js", "the job has failed, because the broker has not taken all of its messages");
+            return Ok(1);
+        }
         Ok(code)
     }
 
@@ -153,7 +158,10 @@ impl App {
         let deadline = now + (grace - closing * 2).min(self.limits.call_timeout + closing);
         loop {
             self.advance()?;
-            let is_done = self.calls.is_empty() && !self.server.as_ref().is_some_and(Server::is_writing);
+            // Nothing waits for the rest of a project's top level.
+            let is_over = |call: &Call| matches!(call, Call::Load) && self.limits.mode == Mode::Project;
+            let is_done =
+                self.calls.values().all(is_over) && !self.server.as_ref().is_some_and(Server::is_writing);
             let time = deadline.saturating_duration_since(Instant::now());
             if is_done || time.is_zero() || self.exit_code.is_some() {
                 return Ok(self.exit_code.unwrap_or(unfinished));
@@ -241,7 +249,12 @@ impl App {
     }
 
     fn call(&mut self, call: Call, kind: &str, values: Vec<Plain>) {
-        if let Some(script) = self.versions.working() {
+        let script = match &mut self.versions.candidate {
+            // A project has no other version, and is told to stop within its top level too.
+            Some(version) if self.limits.mode == Mode::Project => Some(&mut version.script),
+            _ => self.versions.working(),
+        };
+        if let Some(script) = script {
             self.last_call += 1;
             self.calls.insert(CallId(self.last_call), call);
             script.call(CallId(self.last_call), kind, values);

@@ -365,7 +365,8 @@ impl Broker {
     }
 
     /// Sends what it can in this time, with the acknowledgements, and disconnects.
-    pub fn close(mut self, time: Duration) {
+    /// Returns whether the broker has taken all published messages.
+    pub fn close(mut self, time: Duration) -> bool {
         let deadline = Instant::now() + time;
         // A connection that is made from now on is about to end.
         self.birth = None;
@@ -378,6 +379,7 @@ impl Broker {
             }
         }
         self.acknowledge();
+        let is_delivered = !self.has_backlog() && self.client.rejected() == 0;
         if let bytes @ 1.. = self.client.backlog() {
             warn!(target: "js", "{bytes} bytes of messages stay in {}", self.settings.options.outbox.display());
         }
@@ -386,6 +388,7 @@ impl Broker {
         {
             warn!(target: "js", "failed to disconnect from the broker: {error}");
         }
+        is_delivered
     }
 
     /// Whether published messages wait for the broker.

@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io::Write as _;
+use std::io::{self, Write};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -136,6 +136,7 @@ impl Host {
             // QuickJS checks the time only after thousands of steps, which is long if each of them waits for the disk.
             _ if self.deadline.get().has_passed(Instant::now()) => return Err(self.limits.busy_error()),
             "log" => self.log(&arguments.text()?, arguments.text()?),
+            "print" => print(arguments.integer()? == 2, &arguments.bytes()?),
             "environment" => {
                 let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
                 return Ok(Plain::Texts(
@@ -146,7 +147,10 @@ impl Host {
                 let name = arguments.text()?;
                 let bytes =
                     self.source.read_at(&name, arguments.integer()? as u64, arguments.integer()? as u64);
-                return bytes.map(Plain::Bytes).map_err(|error| format!("failed to read {name}: {error}"));
+                return match bytes {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Plain::Undefined),
+                    read => read.map(Plain::Bytes).map_err(|error| format!("failed to read {name}: {error}")),
+                };
             }
             "offset" => {
                 let time = arguments.number()?;
@@ -305,15 +309,11 @@ impl Host {
     fn log(&self, level: &str, text: String) {
         let level = level.parse().unwrap_or(log::Level::Info);
         let mut text = self.source.map_positions(text);
-        text.truncate(text.floor_char_boundary(MAX_LOG_BYTES));
-        // Nobody could be told that the log has failed.
-        match self.limits.mode {
-            Mode::Script => log::log!(target: "script", level, "{text}"),
-            Mode::Project if level <= log::Level::Warn => {
-                _ = std::io::stderr().write_all((text + "\n").as_bytes())
-            }
-            Mode::Project => _ = std::io::stdout().write_all((text + "\n").as_bytes()),
+        if self.limits.mode == Mode::Project {
+            return print(level <= log::Level::Warn, (text + "\n").as_bytes());
         }
+        text.truncate(text.floor_char_boundary(MAX_LOG_BYTES));
+        log::log!(target: "script", level, "{text}");
     }
 
     /// Ends a call. The error of one that has already ended, by its timeout, is only logged.
@@ -354,6 +354,12 @@ fn library<'js>(ctx: &Ctx<'js>, name: &str) -> rquickjs::Result<Value<'js>> {
     let mut options = EvalOptions::default();
     options.filename = Some(format!("sampan:{name}"));
     ctx.eval_with_options(code, options)
+}
+
+fn print(is_error: bool, bytes: &[u8]) {
+    let output: &mut dyn Write = if is_error { &mut io::stderr() } else { &mut io::stdout() };
+    // Nobody could be told that the log has failed.
+    let _ = output.write_all(bytes).and_then(|()| output.flush());
 }
 
 fn use_store(name: &str, mut arguments: Arguments) -> Result<Plain, String> {

@@ -1,6 +1,6 @@
 //! Streamed responses and the end of a version, in the real engine. The tests take the place of the channels.
 
-use super::tests::{CALL, LIMITS, begin, console_in, load};
+use super::tests::{CALL, LIMITS, begin, console_in, evaluate, load};
 use super::*;
 
 const STOP: CallId = CallId(2);
@@ -69,10 +69,24 @@ fn a_version_that_stops_waits_for_a_download() {
 }
 
 #[test]
-fn a_version_that_stops_ends_its_events() {
+fn a_version_that_stops_cuts_its_events_off() {
     let mut script = streaming("text/event-stream");
     script.call(STOP, "stop", vec![Plain::flag(false)]);
-    assert_eq!(drive(&mut script), ["End(None)", "finish 2"]);
+    assert_eq!(drive(&mut script), ["Close(-1)", "finish 2"]);
+}
+
+#[test]
+fn a_lasting_signal_keeps_nothing_of_the_requests_that_have_followed_it() {
+    let mut script = console_in(None, LIMITS);
+    evaluate(
+        &mut script,
+        "kept.push(new AbortController()); AbortSignal.any([kept[0].signal]).onabort = () => kept.push(1); 0",
+    )
+    .unwrap();
+    for _ in 0..20 {
+        evaluate(&mut script, "for (let n = 0; n < 500; n++) AbortSignal.any([kept[0].signal]); 0").unwrap();
+    }
+    assert_eq!(evaluate(&mut script, "kept[0].abort(); kept.length").unwrap(), "2");
 }
 
 #[test]

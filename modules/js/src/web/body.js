@@ -99,7 +99,8 @@
   /** The content for what a script gives as a body, and its default type. */
   function extract(value) {
     if (typeof value === "string") return [value, "text/plain;charset=UTF-8"];
-    if (isBytes(value)) return [toBytes(value)];
+    // The script may use its buffer again at once.
+    if (isBytes(value)) return [toBytes(value).slice()];
     // The tag is checked, because instanceof would compile a library for each body.
     const tag = value[Symbol.toStringTag];
     if (tag === "ReadableStream") {

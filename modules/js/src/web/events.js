@@ -31,9 +31,14 @@
     return Object.defineProperty(Defined, "name", { value: name });
   }
 
+  let hasListeners;
+
   class EventTarget {
     /** For each type, whether each of its listeners is for one event only. */
     #listeners = new Map();
+    static {
+      hasListeners = (target, type) => target.#listeners.get(type)?.size > 0;
+    }
     addEventListener(type, listener, { once = false, signal } = {}) {
       if (!listener || signal?.aborted) return;
       if (!this.#listeners.has(type)) this.#listeners.set(type, new Map());
@@ -68,13 +73,21 @@
   class AbortSignal extends EventTarget {
     #aborted = false;
     #reason;
-    onabort = null;
+    #onabort = null;
+    /** For a signal of `any`: the sets in which its sources have it, and its weak reference there. */
+    #links = [];
+    #reference;
+    /** The signals of `any` that follow it. It keeps alive only those with listeners, since it may outlive many requests. */
+    #dependents = new Map();
+    static #collected = new FinalizationRegistry(([links, reference]) => links.forEach((link) => link.delete(reference)));
     static {
       abort = (signal, reason = new DOMException("the operation was aborted", "AbortError")) => {
         if (signal.#aborted) return signal;
         signal.#aborted = true;
         signal.#reason = reason;
         signal.dispatchEvent(new Event("abort"));
+        for (const link of signal.#links) link.delete(signal.#reference);
+        for (const reference of [...signal.#dependents.keys()]) if (reference.deref()) abort(reference.deref(), reason);
         return signal;
       };
     }
@@ -87,13 +100,35 @@
       startTimer(() => abort(signal, new DOMException("the operation timed out", "TimeoutError")), delay, []).unref();
       return signal;
     }
-    static any(signals) {
+    static any([...signals]) {
       const any = new AbortSignal();
-      for (const signal of signals) {
-        if (signal.aborted) return abort(any, signal.reason);
-        signal.addEventListener("abort", () => abort(any, signal.reason), { signal: any });
-      }
+      const aborted = signals.find((signal) => signal.#aborted);
+      if (aborted) return abort(any, aborted.#reason);
+      // A source that follows others need not stay alive itself.
+      any.#links = signals.flatMap((signal) => (signal.#reference ? signal.#links : [signal.#dependents]));
+      any.#reference = new WeakRef(any);
+      AbortSignal.#collected.register(any, [any.#links, any.#reference]);
+      any.#link();
       return any;
+    }
+    #link() {
+      const isHeard = this.#onabort || hasListeners(this, "abort");
+      if (!this.#aborted) for (const link of this.#links) link.set(this.#reference, isHeard ? this : undefined);
+    }
+    addEventListener(...values) {
+      super.addEventListener(...values);
+      this.#link();
+    }
+    removeEventListener(...values) {
+      super.removeEventListener(...values);
+      this.#link();
+    }
+    get onabort() {
+      return this.#onabort;
+    }
+    set onabort(listener) {
+      this.#onabort = listener;
+      this.#link();
     }
     get aborted() {
       return this.#aborted;

@@ -1,12 +1,22 @@
-// The part of Node.js' `process` that concerns a container: its variables, its exit, and the request to stop.
-({ host }) => {
+// The part of Node.js' `process` that concerns a container: its variables, its output, its exit, and the request to stop.
+({ host, isBytes, toBytes }) => {
   const fields = host("environment");
   const env = Object.fromEntries(fields.flatMap((name, at) => (at % 2 ? [] : [[name, fields[at + 1]]])));
   /** The listeners of each event. */
   const listeners = new Map();
 
+  const openOutput = (descriptor) => ({
+    write(data, ...rest) {
+      host("print", descriptor, isBytes(data) ? toBytes(data) : `${data}`);
+      if (typeof rest.at(-1) === "function") queueMicrotask(rest.at(-1));
+      return true;
+    },
+  });
+
   const process = {
     env,
+    stdout: openOutput(1),
+    stderr: openOutput(2),
     exitCode: undefined,
     exit(code = process.exitCode) {
       host("exit", Number(code ?? 0) & 255);

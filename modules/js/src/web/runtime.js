@@ -174,7 +174,12 @@ class Timeout {
       callback(...values);
     };
   }
+  static clear(timer) {
+    if (timer instanceof Timeout) timer.#fire = undefined;
+    if (timers.delete(Number(timer))) host("cancel", Number(timer));
+  }
   refresh() {
+    if (!this.#fire) return this;
     timers.set(this.#number, this.#fire);
     host("timer", this.#number, this.#delay);
     return this.#isHeld ? this : this.unref();
@@ -212,9 +217,7 @@ for (const [name, repeats] of [["setTimeout", false], ["setInterval", true]]) {
   };
 }
 globalThis.setImmediate = (callback, ...values) => startTimer(callback, 0, values, false);
-globalThis.clearTimeout = globalThis.clearInterval = globalThis.clearImmediate = (timer) => {
-  if (timers.delete(Number(timer))) host("cancel", Number(timer));
-};
+globalThis.clearTimeout = globalThis.clearInterval = globalThis.clearImmediate = Timeout.clear;
 
 /** A message as the host takes it. */
 function toFields(topic, payload = "", options = {}) {

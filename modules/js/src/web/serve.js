@@ -41,10 +41,10 @@
     }
     /** Sends a body. A failure cuts the response off, so that no client takes a part for the whole. */
     async send(reader, isEndless) {
-      const cancel = () => reader.cancel();
-      this.signal.addEventListener("abort", cancel);
+      const abort = () => this.#controller.abort();
+      this.signal.addEventListener("abort", () => reader.cancel());
       work.begin();
-      if (isEndless) work.addEndless(cancel);
+      if (isEndless) work.addEndless(abort);
       try {
         // This sends the head, for which a client of events waits.
         await io(this.channel, "write", new Uint8Array());
@@ -57,7 +57,7 @@
         host("close", this.channel);
         reader.cancel(error);
       } finally {
-        work.deleteEndless(cancel);
+        work.deleteEndless(abort);
         work.end();
       }
     }

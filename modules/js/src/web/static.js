@@ -6,13 +6,20 @@
   const { Reader } = library("body");
   const { toResponse } = library("http");
 
-  const files = new Map(Object.entries(JSON.parse(decode(host("file", "static.json", 0, limits.whole)))));
+  const list = host("file", "static.json", 0, limits.whole);
+  const files = new Map(list ? Object.entries(JSON.parse(decode(list))) : []);
+
+  function readAt(file, offset, length) {
+    const bytes = host("file", file, offset, length);
+    if (!bytes) throw new Error(`static.json names ${file}, which does not exist`);
+    return bytes;
+  }
 
   function read(file, size) {
-    if (size <= PIECE_BYTES) return host("file", file, 0, size);
+    if (size <= PIECE_BYTES) return readAt(file, 0, size);
     let offset = 0;
     const next = async () => {
-      const bytes = host("file", file, offset, PIECE_BYTES);
+      const bytes = readAt(file, offset, PIECE_BYTES);
       offset += bytes.length;
       return bytes.length ? bytes : undefined;
     };

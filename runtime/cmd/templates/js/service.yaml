@@ -3,8 +3,11 @@ kind: Deployment
 metadata:
   name: {name}
 spec:
-  # Each replica has variables of its own.
+  # Each pod has variables and schedules of its own, and two must not share the outbox of MQTT in /data. A program without
+  # these can have several replicas, and rolling updates.
   replicas: 1
+  strategy:
+    type: Recreate
   selector:
     matchLabels:
       app: {name}

@@ -1,5 +1,5 @@
 // Writes dist/: the project and all that it imports as one module, its source map, and the static files. It runs in Node.js.
-import { mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { lowerAsyncFunctions } from "./lower.js";
 import { Modules } from "./modules.js";
@@ -80,5 +80,9 @@ function write(files) {
   renameSync(UNFINISHED, OUTPUT);
 }
 
+// Each build replaces that directory, and only this build writes static.json.
+if (existsSync(OUTPUT) && readdirSync(OUTPUT).length > 0 && !existsSync(join(OUTPUT, "static.json"))) {
+  fail(`error: ${OUTPUT}/ has files that this build has not written. Move them elsewhere: the build replaces that directory.`);
+}
 const { code, map } = await bundle();
 write([["main.js", code], ["main.js.map", map], ...readStaticFiles()]);

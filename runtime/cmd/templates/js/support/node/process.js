@@ -1,16 +1,7 @@
 // node:process: the engine's `process`, with what packages read to learn where they run.
 const { process } = globalThis;
 
-const toStream = (level) => ({
-  isTTY: false,
-  write(text, ...rest) {
-    console[level]((typeof text === "string" ? text : new TextDecoder().decode(text)).replace(/\n$/, ""));
-    if (typeof rest.at(-1) === "function") process.nextTick(rest.at(-1));
-    return true;
-  },
-});
-
-export const { env, exit, nextTick } = process;
+export const { env, exit, nextTick, stdout, stderr } = process;
 // Hono's `env(c)`, among others, looks into `process.env` only if it finds this name.
 export const release = { name: "node" };
 export const version = "v26.0.0";
@@ -19,8 +10,6 @@ export const platform = "wasi";
 export const arch = "wasm32";
 export const pid = 1;
 export const argv = ["node", "/app/main.js"];
-export const stdout = toStream("log");
-export const stderr = toStream("error");
 export const cwd = () => "/app";
 export const emitWarning = (warning) => console.warn(String(warning));
 
@@ -33,7 +22,7 @@ export function hrtime([seconds, nanoseconds] = [0, 0]) {
 }
 hrtime.bigint = () => BigInt(Math.round(performance.now() * 1e6));
 
-Object.assign(process, { release, version, versions, platform, arch, pid, argv, stdout, stderr, cwd, emitWarning, uptime, hrtime });
+Object.assign(process, { release, version, versions, platform, arch, pid, argv, cwd, emitWarning, uptime, hrtime });
 
 // `util.promisify(setTimeout)` returns this.
 setTimeout[Symbol.for("nodejs.util.promisify.custom")] = (delay, value) => new Promise((resolve) => setTimeout(resolve, delay, value));
