@@ -125,7 +125,7 @@ impl Source {
             return text;
         }
         let map = self.text(&format!("{main}.map")).unwrap_or_default();
-        source_map::rewrite(&text, main, &map).unwrap_or(text)
+        source_map::rewrite(&text, main, &self.text(main).unwrap_or_default(), &map).unwrap_or(text)
     }
 
     /// The frames of a stack trace that are in these files, each on a new line, after the text of the first one's line.

@@ -15,11 +15,18 @@ struct Place {
     original: Option<[i64; 3]>,
 }
 
-/// Replaces each `FILE:LINE:COLUMN` of the bundle in a text; `None` if the map is invalid.
-pub fn rewrite(text: &str, file: &str, map: &str) -> Option<String> {
+/// Replaces each `FILE:LINE:COLUMN` of the bundle, whose content is `code`, in a text; `None` if the map is invalid.
+pub fn rewrite(text: &str, file: &str, code: &str, map: &str) -> Option<String> {
     let map: Value = serde_json::from_str(map).ok()?;
     let mut places: Vec<_> =
         text.match_indices(file).filter_map(|(start, _)| find_place(text, start, file)).collect();
+    // QuickJS counts a column in bytes, and a map in units of UTF-16.
+    for place in &mut places {
+        let line = code.split('\n').nth(place.line).unwrap_or_default();
+        if let Some(before) = usize::try_from(place.column).ok().and_then(|column| line.get(..column)) {
+            place.column = before.encode_utf16().count() as i64;
+        }
+    }
     locate(map.get("mappings")?.as_str()?, &mut places)?;
     let mut text = text.to_owned();
     for place in places.into_iter().rev() {
@@ -91,8 +98,9 @@ mod tests {
             ("at main.js:3:4\n", "at b/c.ts:2:2\n"),
             ("at main.js:2:1 main.js:3:9 src/main.js:1:1", "at main.js:2:1 main.js:3:9 src/main.js:1:1"),
         ] {
-            assert_eq!(rewrite(text, "main.js", map).unwrap(), expected);
+            assert_eq!(rewrite(text, "main.js", "", map).unwrap(), expected);
         }
-        assert_eq!(rewrite("at main.js:1:1", "main.js", r#"{"sources": [], "mappings": "A!"}"#), None);
+        assert_eq!(rewrite("at main.js:1:13", "main.js", "€€€€ and more", map).unwrap(), "at a.ts:1:1");
+        assert_eq!(rewrite("at main.js:1:1", "main.js", "", r#"{"sources": [], "mappings": "A!"}"#), None);
     }
 }
