@@ -132,7 +132,7 @@ pub(super) fn forward(
 ) -> Option<()> {
     let upgrade = wants_upgrade(parts).then(|| parts.headers.get(UPGRADE).cloned()).flatten();
     let trailers = parts.headers.get(TE).is_some_and(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
-    let asked = HeaderValue::from_str(self::host(parts).unwrap_or_default()).ok()?;
+    let asked = HeaderValue::from_bytes(self::host(parts).unwrap_or_default().as_bytes()).ok()?;
     let headers = &mut parts.headers;
     clean(headers);
     // Forwarding headers that the client sent are replaced.
