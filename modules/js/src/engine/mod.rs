@@ -190,7 +190,7 @@ impl Script {
 
     /// Starts the call that runs the script's files.
     pub fn load(&mut self, call: CallId, main: String) {
-        self.host.load.set(Some(call).filter(|_| self.host.limits.mode == Mode::Project));
+        self.host.load.set((self.host.limits.mode == Mode::Project).then_some(call));
         self.call(call, "load", vec![Plain::Text(main)]);
     }
 

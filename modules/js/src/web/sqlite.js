@@ -4,9 +4,10 @@
 
   function toParameter(value) {
     if (isBytes(value)) return toBytes(value);
+    if (typeof value === "string") return value.toWellFormed();
     if (typeof value === "boolean") return Number(value);
     if (typeof value === "bigint" && BigInt.asIntN(64, value) !== value) throw new RangeError("an integer has at most 64 bits");
-    if (value === null || ["string", "number", "bigint"].includes(typeof value)) return value;
+    if (value === null || ["number", "bigint"].includes(typeof value)) return value;
     throw new TypeError("a parameter must be a string, a number, a boolean, bytes or null");
   }
 
