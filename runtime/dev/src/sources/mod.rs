@@ -599,8 +599,10 @@ mod tests {
             FILE,
             "manifests: []\nimages:\n\
              - {name: a, build: 'printf a >>.built; echo >a.wasm', module: a.wasm, files: public, sources: [a.c]}\n\
-             - {name: b, build: 'printf b >>.built; mkdir -p dist; cp b.js dist', module: sampan/js, files: ./dist, sources: [b.js]}",
+             - {name: b, build: 'printf b >>.built; read text <b.js; echo $text >dist/b.js', module: sampan/js, files: ./dist, sources: [b.js]}",
         );
+        // The tests may use no program but the shell, so the build cannot create a directory.
+        std::fs::create_dir(path("dist")).unwrap();
         std::fs::create_dir(path("public")).unwrap();
         write(".gitignore", "/dist/");
         write("b.js", "");
@@ -618,7 +620,8 @@ mod tests {
             before = after;
         }
         std::fs::remove_dir_all(path("dist")).unwrap();
-        assert_eq!((sources.read().unwrap().modules, built().as_str()), (before, "abbb"));
+        assert!(sources.read().is_err());
+        assert_eq!(built(), "abbb", "missing files are built again");
     }
 
     #[test]
