@@ -45,7 +45,7 @@ const LANGUAGES: [Language; 3] = [
         what: "a request to the Python template / CPython",
         name: "python",
         toolchain: "python3",
-        prepare: "venv/bin/pip install --quiet waitress",
+        prepare: "venv/bin/pip install --quiet cheroot",
         peer: &["venv/bin/python", "-c", PYTHON_SERVER],
         aim: "—",
     },
@@ -59,11 +59,10 @@ serve({ fetch: application.fetch, port: process.env.PORT });
 
 /// The environment takes the place of the node's configuration.
 const PYTHON_SERVER: &str = r#"
-import logging, os, sys, types, waitress
+import os, sys, types, cheroot.wsgi
 sys.modules["wit_world.imports"] = types.SimpleNamespace(wasi_config_store=os.environ)
 from app import application
-logging.disable()
-waitress.serve(application, host="127.0.0.1", port=os.environ["PORT"], threads=1)
+cheroot.wsgi.Server(("127.0.0.1", int(os.environ["PORT"])), application, numthreads=1).start()
 "#;
 
 pub(super) async fn templates(bench: &mut Bench<'_>) -> Result<(), BenchError> {
