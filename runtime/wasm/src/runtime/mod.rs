@@ -124,7 +124,7 @@ struct Sandbox {
 
 /// An entry of the runtime's table of containers.
 enum ContainerEntry {
-    /// It has not ended, or has only just.
+    /// It has not ended, has only just, or has sessions at a broker.
     Current(Arc<LinkedContainer>),
     /// It has ended, in this run of the node or in an earlier one.
     Ended(Box<EndedContainer>),
@@ -357,6 +357,10 @@ impl Inner {
     /// Records a container's end, and keeps only what can still be asked about it. The caller sends the event.
     async fn finish(&self, linked: &LinkedContainer, termination: Termination) {
         linked.finish(termination, &self.records).await;
+        // Its sessions at a broker outlast it, until the end of its pod says who takes them over.
+        if linked.container.has_sessions.load(Relaxed) {
+            return;
+        }
         let ended = Box::new(EndedContainer::of(linked));
         // The container may have been removed meanwhile.
         if let Some(entry) = self.tables.lock().containers.get_mut(&ended.status.id) {
