@@ -61,8 +61,10 @@ fn locate(mappings: &str, places: &mut [Place]) -> Option<()> {
             let mut digits = segment.bytes();
             column += next_number(&mut digits)?;
             let has_source = digits.len() > 0;
-            for value in original.iter_mut().filter(|_| has_source) {
-                *value += next_number(&mut digits)?;
+            if has_source {
+                for value in &mut original {
+                    *value += next_number(&mut digits)?;
+                }
             }
             for place in of_line.iter_mut().filter(|place| place.column >= column) {
                 place.original = has_source.then_some(original);

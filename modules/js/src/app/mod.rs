@@ -94,8 +94,10 @@ impl App {
             error!(target: "js", "{why}");
         }
         // A project that does not load must fail its rollout, and the previous image is its last valid version.
-        let backup =
-            volume.as_ref().filter(|_| limits.mode == Mode::Script).map(|volume| volume.join("last-valid"));
+        let backup = match &volume {
+            Some(volume) if limits.mode == Mode::Script => Some(volume.join("last-valid")),
+            _ => None,
+        };
         Ok(Self {
             limits,
             port,

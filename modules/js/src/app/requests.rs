@@ -42,9 +42,12 @@ impl App {
             let Some(server) = &mut self.server else { return };
             let is_streamed = server.is_streamed(connection);
             let is_served = self.exports.has_http && self.versions.working().is_some();
-            let Some(version) = self.versions.current.as_ref().filter(|_| is_served) else {
-                server.respond(connection, Response::plain(503), running_time());
-                continue;
+            let version = match &self.versions.current {
+                Some(version) if is_served => version,
+                _ => {
+                    server.respond(connection, Response::plain(503), running_time());
+                    continue;
+                }
             };
             // The query may contain secrets.
             let line = format!("{} {}", request.method, request.path());

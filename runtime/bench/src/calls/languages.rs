@@ -97,7 +97,8 @@ impl Language {
         command.arg(format!("PORT={}", address.port())).args(self.peer).current_dir(&project);
         let peer = process::listening(&mut command, address).await?;
 
-        let (node, native) = ([bench.node.id()], [peer.id().unwrap_or(0)]);
+        let node = [bench.node.id()];
+        let native = [peer.id().unwrap_or(0)];
         compare(
             bench,
             self.what.to_owned(),

@@ -40,7 +40,8 @@ pub(crate) async fn run(sampan: &Path, rounds: usize, seconds: u64) -> Result<()
 
 async fn ingress(site: &Site, load: Load) -> Result<(), BenchError> {
     let (here, address) = (&site.server.namespace, site.server.address.parse().map_err(failed)?);
-    let (name, pod) = ("linux", SocketAddr::from((BACKEND, HTTP)));
+    let name = "linux";
+    let pod = SocketAddr::from((BACKEND, HTTP));
     site.service(name, pod, Some("server")).await?;
     let backend = json!({"service": {"name": name, "port": {"number": 80}}});
     let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);

@@ -36,7 +36,8 @@ pub(super) fn run(args: ImageArgs) -> Result<ExitCode, CommandError> {
     let access = Access::change_if(!matches!(args.command, ImageCommand::Ls));
     let data_dir = selected_dir::selected_or_default(access, args.data.data_dir)?;
     if let ImageCommand::Import { file, files, .. } = &args.command {
-        for path in Some(file).filter(|file| file.as_os_str() != ENGINE).into_iter().chain(files) {
+        let module = (file.as_os_str() != ENGINE).then_some(file);
+        for path in module.into_iter().chain(files) {
             std::fs::metadata(path).with_context(|| format!("{} cannot be read", path.display()))?;
         }
     }

@@ -171,7 +171,8 @@ impl Packer {
 }
 
 fn too_large() -> ImportError {
-    let (entries, bytes) = (limits::FILES, ByteSize(limits::UNPACKED));
+    let entries = limits::FILES;
+    let bytes = ByteSize(limits::UNPACKED);
     ImportError::broken(format!(
         "an image may have at most {entries} files and directories, of {bytes} together"
     ))

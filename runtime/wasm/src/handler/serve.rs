@@ -306,8 +306,10 @@ impl Handler {
         if !is_probe {
             self.container.requests.add();
         }
-        let tracer = self.container.tracer.as_ref().filter(|_| !is_probe);
-        let span = tracer.map(|tracer| tracer.server_span(&mut request, &Scheme::HTTP));
+        let span = match &self.container.tracer {
+            Some(tracer) if !is_probe => Some(tracer.server_span(&mut request, &Scheme::HTTP)),
+            _ => None,
+        };
         if let Some(span) = &span {
             request.extensions_mut().insert(span.as_parent().clone());
         }

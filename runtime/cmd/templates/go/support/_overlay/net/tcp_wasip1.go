@@ -202,7 +202,7 @@ func streamError(r *hostResult, offset int, closed error) error {
 	handle := r.Word(offset + 4)
 	defer dropError(handle)
 	errorString(handle, r)
-	// WASI has only a message for these errors.
+	// WASI has only a message for these errors. The patterns lack their first letters, which may be of either case.
 	message := r.List(0).String()
 	switch {
 	case stringslite.Index(message, "eset") >= 0:
