@@ -107,7 +107,12 @@ impl Usage {
             let reserve = if other != class && active.contains(&other) { other.reserve(limit) } else { 0 };
             self.of(other).max(reserve)
         });
-        limit.saturating_sub(taken.sum())
+        let left = limit.saturating_sub(taken.sum());
+        // Each request makes spans, which would otherwise take the room of log lines.
+        if class == Class::Traces && active != [Class::Traces] {
+            return left.min((limit / 10).saturating_sub(self.of(class)));
+        }
+        left
     }
 }
 
@@ -120,9 +125,18 @@ mod tests {
         let mut usage = Usage::default();
         assert_eq!(usage.available(Class::PodLogs, 1000, &Class::ALL), 600);
         assert_eq!(usage.available(Class::Metrics, 1000, &[Class::Metrics]), 1000);
-        assert_eq!(usage.available(Class::Traces, 1000, &Class::ALL), 400);
         usage.charge(Class::PodLogs, 600);
         assert_eq!(Class::ALL.map(|class| usage.available(class, 1000, &Class::ALL)), [100, 200, 100, 0, 0]);
+    }
+
+    #[test]
+    fn spans_take_at_most_a_tenth_beside_other_data() {
+        let mut usage = Usage::default();
+        assert_eq!(usage.available(Class::Traces, 1000, &Class::ALL), 100);
+        usage.charge(Class::Traces, 100);
+        assert_eq!(usage.available(Class::Traces, 1000, &Class::ALL), 0);
+        assert_eq!(usage.available(Class::PodLogs, 1000, &Class::ALL), 500);
+        assert_eq!(usage.available(Class::Traces, 1000, &[Class::Traces]), 900);
     }
 
     #[test]

@@ -8,6 +8,8 @@ use http_body_util::BodyExt as _;
 
 use crate::{Context, Kind, Parent, Record, Span, TRACEPARENT, Tracer};
 
+const METHOD: &str = "http.request.method";
+const STATUS: &str = "http.response.status_code";
 /// Other methods are not recorded by name, because a client can invent any number of them.
 const KNOWN_METHODS: [&str; 10] =
     ["CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "QUERY", "TRACE"];
@@ -60,7 +62,7 @@ impl Span {
     /// Records the status of the response. A status of 4xx is a failure only for the client.
     pub fn set_status(&mut self, status: StatusCode) {
         let Some(record) = self.record() else { return };
-        record.add_integer("http.response.status_code", status.as_u16());
+        record.add_integer(STATUS, status.as_u16());
         if status.is_server_error() || status.is_client_error() && record.kind == Kind::Client {
             self.fail(status.as_str());
         }
@@ -81,10 +83,16 @@ impl Span {
 }
 
 impl Record {
+    /// Whether it is of an HTTP request that has got no status.
+    pub(crate) fn lacks_response(&self) -> bool {
+        let has = |wanted| self.attributes.iter().any(|(key, _)| *key == wanted);
+        has(METHOD) && !has(STATUS)
+    }
+
     fn set_method(&mut self, method: &Method) {
         let known = KNOWN_METHODS.into_iter().find(|known| *known == method.as_str());
         self.name = known.unwrap_or("HTTP").to_owned();
-        self.add_string("http.request.method", known.unwrap_or("_OTHER"));
+        self.add_string(METHOD, known.unwrap_or("_OTHER"));
     }
 }
 
@@ -140,6 +148,18 @@ mod tests {
         assert_eq!(client.context.parent_id, Some(server.context.span_id));
         assert_eq!(named_span(&incoming), server.context.span_id);
         assert_eq!(named_span(&outgoing), client.context.span_id);
+    }
+
+    #[test]
+    fn a_request_that_is_given_up_before_its_response_has_failed() {
+        let collector = Collector::default();
+        let server = collector.tracer().server_span(&mut request("GET", "/", None), &Scheme::HTTP);
+        drop(server.as_parent().client_span(&mut request("GET", "http://a/", None)));
+        drop(server.as_parent().sqlite_span("default", "SELECT 1"));
+        drop(server);
+        let [call, query, server] = collector.records().try_into().unwrap();
+        assert_eq!([call.has_failed, query.has_failed, server.has_failed], [true, false, true]);
+        assert!(describe(&call).ends_with("error.type=Cancelled"), "{call:?}");
     }
 
     #[test]

@@ -150,6 +150,9 @@ impl Span {
 
 impl Drop for Span {
     fn drop(&mut self) {
+        if self.record().is_some_and(|record| record.lacks_response()) {
+            self.fail("Cancelled");
+        }
         let Some(recording) = self.recording.take() else { return };
         let (mut record, began) = *recording;
         record.duration = began.elapsed();
