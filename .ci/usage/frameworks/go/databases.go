@@ -81,6 +81,16 @@ func addDatabases() {
 		return []any{popped, must(redis.Int(do("GET", "count")))}, err
 	})
 
+	respond("/sqlite/recovery", func(*http.Request) (any, error) {
+		db := must(sql.Open("sqlite", "default"))
+		defer db.Close()
+		var length int
+		if db.QueryRow("SELECT length(randomblob(100000000))").Scan(&length) == nil {
+			return nil, errors.New("the statement has not exceeded the memory limit")
+		}
+		return &length, db.QueryRow("SELECT 7").Scan(&length)
+	})
+
 	respond("/sqlite", func(r *http.Request) (any, error) {
 		db := must(sql.Open("sqlite", "default"))
 		defer db.Close()

@@ -6,6 +6,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"io"
 	"strings"
 	"unicode"
@@ -81,6 +82,10 @@ func (c *connection) execute(query string, arguments []driver.Value) (result *ro
 	}
 	if !isInTransaction {
 		c.turn.release()
+	}
+	// The statement has not run. Outside a transaction, database/sql repeats it on a new connection.
+	if errors.Is(err, errInvalidConnection) {
+		return nil, driver.ErrBadConn
 	}
 	return result, err
 }

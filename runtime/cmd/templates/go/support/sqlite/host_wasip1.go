@@ -155,7 +155,14 @@ func fromValue(v value) driver.Value {
 	return nil
 }
 
+// The node closes a connection whose statement has exceeded the memory limit.
+var errInvalidConnection = errors.New("sqlite: invalid connection")
+
 func toError(r *syscall.HostResult) error {
+	const invalidConnection = 2
+	if r.Tag(4) == invalidConnection {
+		return errInvalidConnection
+	}
 	cases := [...]string{"no such database", "access denied", "invalid connection", "the database is full"}
 	if tag := int(r.Tag(4)); tag < len(cases) {
 		return errors.New("sqlite: " + cases[tag])
