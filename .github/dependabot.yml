@@ -1,4 +1,4 @@
-# Proposes updates, a few pull requests a week. CONTRIBUTING.md says what some of them need before they pass the checks.
+# Proposes updates, a few pull requests a week. docs/contributing/dependencies.md says what some of them need to pass the checks.
 version: 2
 updates:
   - package-ecosystem: cargo
@@ -65,7 +65,7 @@ updates:
       toolchain:
         patterns: ["*"]
     ignore:
-      # The version of Zig decides the allocator of the shipped binaries: see CONTRIBUTING.md.
+      # The version of Zig decides the allocator of the shipped binaries: see docs/contributing/platforms.md.
       - dependency-name: ziglang
         update-types: ["version-update:semver-major", "version-update:semver-minor"]
 

@@ -137,6 +137,8 @@ for target in $targets; do
   start=$root/lib/rustlib/$target/lib/self-contained
   mkdir -p "$start"
   cp "$libc"/crt1-command.o "$libc"/crt1-reactor.o "$libc"/libc.a "$start/"
+  # In rustup's libc, a thread fails to start. Without these stubs, a crate that can do without threads would not link.
+  (cd "$work" && ar x "$libc/libwasi-emulated-pthread.a" && ar qS "$start/libc.a" stub-pthreads-emulated.o)
 done
 (
   cd "$work/std"

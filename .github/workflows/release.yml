@@ -1,4 +1,5 @@
-# Publishes a release when a tag vVERSION is pushed and the checks pass. Needs the secret SAMPAN_RELEASE_KEY: see CONTRIBUTING.md.
+# Publishes a release when a tag vVERSION is pushed and the checks pass.
+# Needs the secret SAMPAN_RELEASE_KEY: see docs/contributing/releasing.md.
 name: release
 
 on:

@@ -7,7 +7,8 @@ cross=${SAMPAN_CROSS_TOOLCHAIN:-${XDG_CACHE_HOME:-$HOME/.cache}/sampan-ci/cross}
 
 fail() { echo "error: $*" >&2; exit 1; }
 
-# select_zig TARGET: sets the directory `python` of the target's Zig, and its `python_lock`. CONTRIBUTING.md says why there are two.
+# select_zig TARGET: sets the directory `python` of the target's Zig, and its `python_lock`.
+# docs/contributing/platforms.md says why there are two.
 select_zig() {
   local suffix=
   [[ $1 != *-darwin ]] || suffix=-macos

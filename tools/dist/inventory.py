@@ -18,10 +18,10 @@ from binaries import ROOT, ReleaseError, Target, is_dynamic
 from crates import Crate, Tree
 
 # The guests that runtime/images/src/embedded.rs puts into the binary, with their targets in modules/build.sh.
-IMAGES = ("hello", "hello-http", "toolbox", "forward", "js", "modbus", "mqtt", "opcua")
+IMAGES = ("hello", "hello-http", "site", "toolbox", "forward", "js", "modbus", "mqtt", "opcua")
 GUESTS = dict.fromkeys(IMAGES, "wasm32-wasip2") | {"sqlite": "wasm32-wasip1"}
 # The packages of ui/package.json that end up in the dashboard; the others only build it.
-DASHBOARD_PACKAGES = ("@xterm/addon-fit", "@xterm/xterm", "daisyui", "preact", "tailwindcss")
+DASHBOARD_PACKAGES = ("@xterm/addon-fit", "@xterm/xterm", "daisyui", "preact", "tailwindcss", "yaml")
 TOOLCHAINS = tomllib.loads((ROOT / "tools/dist/toolchains.toml").read_text())
 
 
