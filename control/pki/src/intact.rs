@@ -12,7 +12,7 @@ use crate::authority::{self, OWN_PREFIX};
 /// Whether a text's markers, and the lines between them, are as PEM has them. A user's file may have any text around them.
 fn is_well_formed(text: &str) -> bool {
     let mut is_inside = false;
-    for line in text.trim_start_matches('\u{feff}').lines().map(|line| line.trim_matches([' ', '\t'])) {
+    for line in sampan_util::text::lossy(text.as_bytes()).lines().map(|line| line.trim_matches([' ', '\t'])) {
         let is_marker = line.contains("-----");
         let is_plain = line.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
         if is_marker && !(line.starts_with("-----") && line.ends_with("-----"))

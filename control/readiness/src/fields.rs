@@ -1,11 +1,7 @@
 //! Reads fields and conditions of objects. What is missing reads as empty, as it does in Go.
 
+pub use sampan_util::json::text;
 use serde_json::Value;
-
-/// The string at a JSON pointer.
-pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
 
 pub(crate) fn number(object: &Value, pointer: &str) -> i64 {
     object.pointer(pointer).and_then(Value::as_i64).unwrap_or_default()

@@ -1,7 +1,7 @@
 //! The one writer of Prometheus' text exposition format.
 //!
-//! It is for values that are read at a scrape, and for series that end with their pod or resource. The recorder of the `metrics`
-//! crate serves neither: it is global to the process, cannot remove a series, and writes no timestamps.
+//! The recorder of the `metrics` crate does not serve here: it is global to the process, which may be a firmware's, cannot remove
+//! a series, and writes no timestamps.
 
 use std::fmt::{Display, Write};
 use std::time::Duration;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub const TASK: &str = "claims/task";
 /// `POST` with the query `path`: a claim's directory as a stream of `sampan-archive`. 204 if it was never used.
 pub const ARCHIVE: &str = "claims/archive";
-/// With the value `true`, the parameter of [`ARCHIVE`] by which a server accepts revisions of files in the stream.
+/// A node of version 0.7 sends revisions of files in that stream only if this parameter is `true`.
 pub const REVISIONS: &str = "revisions";
 /// `POST` with the query `copy` and `offset`: the next bytes of such a stream, after [`Task::BeginUpload`].
 pub const UPLOAD: &str = "claims/upload";

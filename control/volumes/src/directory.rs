@@ -48,7 +48,7 @@ pub enum Role {
     Messages,
 }
 
-/// The query for the roles `Copy` and `Replaced`, which version 0.6 knows.
+/// The query for the roles `Copy` and `Replaced`, without the sizes, which take time.
 pub const WITH_COPIES: &str = "copies=true";
 /// The query for all roles.
 pub const WITH_KEPT: &str = "kept=true";

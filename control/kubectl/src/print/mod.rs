@@ -7,6 +7,7 @@ mod outline;
 pub(crate) mod table;
 mod yaml;
 
+pub(crate) use sampan_util::json::text;
 use serde::Serialize as _;
 use serde_json::Value;
 use serde_json::ser::{PrettyFormatter, Serializer};
@@ -121,11 +122,6 @@ pub(crate) fn printable(string: &str) -> String {
         }
     }
     line
-}
-
-/// The string at a JSON pointer; empty if there is none.
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The array at a JSON pointer; empty if there is none.
