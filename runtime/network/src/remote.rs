@@ -65,9 +65,15 @@ pub trait RemotePods: Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Opens a channel for datagrams to a UDP port of one of `node`'s pods.
+    /// Opens a channel for datagrams to a UDP port of one of `node`'s pods. Where it can, the pod sees the address of
+    /// `client` as their source.
     ///
     /// # Errors
     /// See [`RemotePods`].
-    async fn datagrams(&self, node: &str, to: SocketAddr) -> io::Result<BoxedDatagrams>;
+    async fn datagrams(
+        &self,
+        node: &str,
+        to: SocketAddr,
+        client: Option<IpAddr>,
+    ) -> io::Result<BoxedDatagrams>;
 }

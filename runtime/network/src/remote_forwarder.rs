@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use sampan_http::buffers::copy::{IDLE_CONNECTION, copy_bidirectional};
+use sampan_http::buffers::relayed::Relayed;
 use sampan_http::buffers::{Allowance, Pools};
 use sampan_resources::Consumer;
 use tokio::runtime::Handle;
@@ -173,20 +174,14 @@ impl ForwardedPorts {
 }
 
 async fn forward_connection(
-    mut connection: tokio::net::TcpStream,
+    connection: tokio::net::TcpStream,
     client: SocketAddr,
     remote: &dyn RemotePods,
     node: &str,
     to: SocketAddr,
     allowance: &Allowance,
 ) -> io::Result<()> {
-    let dialled = timeout(DIAL_TIMEOUT, remote.connect_from(node, to, client.ip())).await;
-    let ended = match dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(mut pod) => copy_bidirectional(&mut connection, &mut pod, allowance).await,
-        Err(error) => Err(error),
-    };
-    if ended.is_err() {
-        reset_on_close(connection.as_fd());
-    }
-    ended
+    let mut connection = Relayed::client(connection);
+    let mut pod = timeout(DIAL_TIMEOUT, remote.connect_from(node, to, client.ip())).await??;
+    copy_bidirectional(&mut connection, &mut pod, allowance).await
 }

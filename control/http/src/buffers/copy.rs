@@ -8,13 +8,12 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
-use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
 use super::{Allowance, Reservation, Sizes};
 
@@ -22,6 +21,9 @@ use super::{Allowance, Reservation, Sizes};
 pub const IDLE_CONNECTION: usize = 12 << 10;
 /// How long a receiver may read nothing while no lease covers the full buffers.
 const UNLEASED_STALL: Duration = Duration::from_secs(2);
+/// How long the last bytes of a broken connection may take to reach their receiver. The reset that follows discards those
+/// that are still on their way.
+const LINGER: Duration = Duration::from_secs(1);
 /// The largest datagram, in bytes.
 const DATAGRAM: usize = 64 << 10;
 /// How many free buffers a thread keeps for later use.
@@ -60,6 +62,9 @@ struct Half<'a> {
     held: Option<(Box<[u8]>, std::ops::Range<usize>)>,
     stall: Stall,
     unflushed: bool,
+    written_at: Option<Instant>,
+    /// Whether the sender is known to have aborted. A socket reports that only once, and then reads as if it had ended.
+    is_aborted: bool,
     state: State,
 }
 
@@ -95,12 +100,37 @@ enum State {
     Open,
     /// The reader has ended: the writer must be closed.
     Closing,
+    /// It has ended or failed.
     Done,
 }
 
 impl<'a> Half<'a> {
     fn new(allowance: &'a Allowance) -> Self {
-        Self { allowance, held: None, stall: Stall::default(), unflushed: false, state: State::Open }
+        Self {
+            allowance,
+            held: None,
+            stall: Stall::default(),
+            unflushed: false,
+            written_at: None,
+            is_aborted: false,
+            state: State::Open,
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        matches!(self.state, State::Done)
+    }
+
+    /// Copies what can be copied now. Returns an error only once.
+    fn advance<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut R,
+        to: &mut W,
+    ) -> Option<io::Error> {
+        let Poll::Ready(outcome) = self.poll(cx, from, to) else { return None };
+        self.state = State::Done;
+        outcome.err()
     }
 
     fn poll<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
@@ -143,6 +173,7 @@ impl<'a> Half<'a> {
             }
             range.start += written;
             self.unflushed = true;
+            self.written_at = Some(Instant::now());
         }
         Poll::Ready(Ok(()))
     }
@@ -161,7 +192,11 @@ impl<'a> Half<'a> {
             Poll::Ready(Ok(())) if length > 0 => self.held = Some((buffer, 0..length)),
             Poll::Ready(outcome) => {
                 recycle_buffer(buffer);
-                outcome?;
+                if outcome.is_err() || self.is_aborted {
+                    // What the sender wrote before must not stay in a buffer. One attempt is enough to send it off.
+                    drop(Pin::new(to).poll_flush(cx));
+                    return Poll::Ready(outcome.and(Err(io::ErrorKind::ConnectionReset.into())));
+                }
                 self.state = State::Closing;
             }
             Poll::Pending => {
@@ -180,38 +215,47 @@ impl<'a> Half<'a> {
 
 /// Copies in both directions until both sides have ended. When one side ends its stream, the end is passed on to the
 /// other side, which may continue to send.
+///
+/// # Errors
+/// When a side breaks. What it sent before is passed on first, such as a server's response to an upload that it does not
+/// read. The caller must then abort both sides, as dropping a [`Relayed`](super::relayed::Relayed) does.
 pub async fn copy_bidirectional<A, B>(a: &mut A, b: &mut B, allowance: &Allowance) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin + ?Sized,
     B: AsyncRead + AsyncWrite + Unpin + ?Sized,
 {
-    let (mut there, mut back) = (Half::new(allowance), Half::new(allowance));
+    let mut there = Half::new(allowance);
+    let mut back = Half::new(allowance);
     let (mut a, mut b) = (a, b);
+    let mut failure: Option<io::Error> = None;
+    let mut lingering: Option<Pin<Box<Sleep>>> = None;
     poll_fn(|cx| {
-        let there = there.poll(cx, &mut a, &mut b)?;
-        let back = back.poll(cx, &mut b, &mut a)?;
-        if there.is_ready() && back.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if let Some(error) = there.advance(cx, &mut a, &mut b) {
+            back.is_aborted = is_abort(&error);
+            failure.get_or_insert(error);
+        }
+        if let Some(error) = back.advance(cx, &mut b, &mut a) {
+            there.is_aborted = is_abort(&error);
+            failure.get_or_insert(error);
+        }
+        let Some(error) = &failure else {
+            return if there.is_done() && back.is_done() { Poll::Ready(Ok(())) } else { Poll::Pending };
+        };
+        if error.kind() != io::ErrorKind::OutOfMemory
+            && let Some(written_at) = there.written_at.max(back.written_at)
+        {
+            let timer = lingering.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
+            timer.as_mut().reset(written_at + LINGER);
+            ready!(timer.as_mut().poll(cx));
+        }
+        Poll::Ready(failure.take().map_or(Ok(()), Err))
     })
     .await
 }
 
-/// Copies in one direction until the reader has ended (`Break`), or one read has filled half a buffer (`Continue`).
-pub async fn until_bulk(
-    from: &mut (impl AsyncRead + Unpin),
-    to: &mut (impl AsyncWrite + Unpin),
-    allowance: &Allowance,
-) -> io::Result<ControlFlow<()>> {
-    let mut half = Half::new(allowance);
-    loop {
-        poll_fn(|cx| half.read(cx, from, to)).await?;
-        let Some(length) = half.held.as_ref().map(|(_, range)| range.len()) else {
-            return poll_fn(|cx| half.poll(cx, from, to)).await.map(ControlFlow::Break);
-        };
-        poll_fn(|cx| half.write(cx, to)).await?;
-        if length >= Sizes::of_this_machine().copy() / 2 {
-            return Ok(ControlFlow::Continue(()));
-        }
-    }
+/// Whether a peer has broken off without ending its stream. A write fails with `BrokenPipe` if it has ended it before.
+fn is_abort(error: &io::Error) -> bool {
+    error.kind() != io::ErrorKind::BrokenPipe
 }
 
 #[cfg(test)]

@@ -49,6 +49,18 @@ pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket)
 }
 
+/// What a socket binds in order to send to a backend in the machine's name.
+#[must_use]
+pub fn machine_source(backend: IpAddr) -> SocketAddr {
+    let source = match backend {
+        // A pod with a loopback address cannot reply to 127.0.0.1, which stands for itself.
+        _ if backend.is_loopback() => backend,
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    SocketAddr::new(source, 0)
+}
+
 /// Relays datagrams until it is dropped. If there is no room for a new client, it replaces the one that has been idle for
 /// longest. A datagram that cannot be sent is lost, as on any network.
 pub async fn relay(port: UdpSocket, backend: SocketAddr, descriptors: Share, allows: &Filter<'_>) {
@@ -107,14 +119,8 @@ async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
 
 impl Flow {
     async fn connect(address: SocketAddr) -> io::Result<Self> {
-        let source = match address.ip() {
-            // A pod with a loopback address cannot reply to 127.0.0.1, which stands for itself.
-            ip if ip.is_loopback() => ip,
-            IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        };
         let owner = Owner::default();
-        let backend = ports::bind(Transport::Udp, SocketAddr::new(source, 0), &owner, bind)?;
+        let backend = ports::bind(Transport::Udp, machine_source(address.ip()), &owner, bind)?;
         backend.connect(ports::destination(Transport::Udp, address)?).await?;
         Ok(Self { backend, last_used: Mutex::new(Instant::now()), replaced: Notify::new(), _owner: owner })
     }

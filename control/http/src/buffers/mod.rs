@@ -8,6 +8,7 @@
 mod allowance;
 pub mod copy;
 pub mod datagrams;
+pub mod relayed;
 mod sizes;
 pub mod socket;
 

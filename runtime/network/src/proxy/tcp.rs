@@ -1,4 +1,5 @@
-//! TCP: accepts connections, chooses an endpoint, and copies bytes until both sides have ended.
+//! TCP: accepts connections, chooses an endpoint, and copies bytes until both sides have ended. Later changes of the service
+//! do not affect a connection.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use sampan_http::buffers::copy::{IDLE_CONNECTION, copy_bidirectional};
+use sampan_http::buffers::relayed::Relayed;
 use sampan_http::buffers::socket;
 use sampan_resources::ports::{self, Transport};
 use tokio::net::TcpStream;
@@ -18,7 +20,7 @@ use tokio_util::context::TokioContext;
 use super::access::Client;
 use super::shares::PER_CONNECTION;
 use super::sockets::reset_on_close;
-use super::{Inner, health, splice};
+use super::{Inner, health};
 use crate::remote::BoxedStream;
 use crate::service::{Endpoint, Frontend, FrontendKind, Locality, Protocol, ServicePort};
 
@@ -182,45 +184,20 @@ impl Inner {
         endpoint: &Endpoint,
     ) -> io::Result<()> {
         connection.set_nonblocking(true)?;
-        let mut client = TcpStream::from_std(connection)?;
-        let relay = self.relays.register(endpoint.address.ip());
+        let mut client = self.shortage.watch(Relayed::client(TcpStream::from_std(connection)?));
+        let mut pod: BoxedStream = match pod {
+            Dialled::Socket(socket) => Box::new(Relayed::server(socket)),
+            Dialled::Stream(stream) => stream,
+        };
         let forbidden =
             self.config.policies.until_forbidden(|policies| from.may_pass(policies, endpoint, Protocol::Tcp));
         let allowance = self.allowances.get(&port.name);
-        let copying = async {
-            match pod {
-                Dialled::Socket(mut pod) => {
-                    let copied = splice::copy_bidirectional(
-                        &mut client,
-                        &mut pod,
-                        &self.shares.get(&port.name),
-                        &allowance,
-                    )
-                    .await;
-                    if copied.as_ref().is_err_and(is_out_of_memory) {
-                        // Otherwise the kernel would keep the unsent data.
-                        reset_on_close(pod.as_fd());
-                    }
-                    copied
-                }
-                Dialled::Stream(mut pod) => copy_bidirectional(&mut client, &mut pod, &allowance).await,
-            }
-        };
-        let cut_off = async {
-            tokio::select! {
-                () = relay.end.cancelled() => "the connection's endpoint was deleted",
-                () = forbidden => "a network policy no longer allows the connection",
-            }
-        };
         let ended = tokio::select! {
-            ended = copying => ended,
-            why = cut_off => Err(io::Error::other(why)),
+            ended = copy_bidirectional(&mut client, &mut pod, &allowance) => ended,
+            () = forbidden => Err(io::Error::other("a network policy no longer allows the connection")),
         };
-        if ended.as_ref().is_err_and(is_out_of_memory) {
+        if ended.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::OutOfMemory) {
             self.report_cap(&port.name, "memory");
-        }
-        if ended.is_err() {
-            reset_on_close(client.as_fd());
         }
         ended
     }
@@ -233,10 +210,7 @@ impl Inner {
         endpoint: &Endpoint,
         client: Option<IpAddr>,
     ) -> io::Result<Dialled> {
-        // Another machine can connect from a pod's address only if that is a loopback address.
-        let client = client.filter(|client| {
-            client.is_loopback() && endpoint.address.ip().is_loopback() && self.may_show(*client, endpoint)
-        });
+        let client = client.and_then(|client| self.client_over_stream(client, endpoint));
         let at_home = |connecting| TokioContext::new(connecting, self.home.clone());
         let mut dialling = pin!(async {
             match (&endpoint.locality, &self.config.remote) {
@@ -274,8 +248,4 @@ impl Inner {
         }
         dialled
     }
-}
-
-fn is_out_of_memory(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::OutOfMemory
 }

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -13,17 +13,18 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use sampan_http::buffers::copy::with_buffer;
+use sampan_http::buffers::datagrams::machine_source;
 use sampan_http::buffers::{Allowance, Reservation};
 use sampan_resources::ports::{self, Owner, Transport};
 use tokio::sync::mpsc;
 
 use super::access::Client;
+use super::kernel::Place;
 use super::shares::ClientLeases;
 use super::sockets::{self, Token};
 use super::{Inner, Socket};
-use crate::Family;
 use crate::remote::RemotePods;
-use crate::service::{Endpoint, Frontend, Locality, Protocol};
+use crate::service::{Endpoint, Frontend, Locality, PortName, Protocol, ServicePort};
 
 /// How many datagrams are read from one socket before the next socket is handled.
 const DATAGRAMS_PER_TURN: usize = 64;
@@ -35,16 +36,18 @@ const LOCAL_FLOW_BYTES: usize = 4 << 10;
 const REMOTE_FLOW_BYTES: usize = MAX_DATAGRAM_BYTES + (8 << 10);
 /// How many clients are served at the same time; with more, idle ones are forgotten first.
 const MAX_CLIENTS: usize = 8192;
-/// A client that sends only a few datagrams is forgotten after this idle time,
-const SHORT_IDLE_TIME: Duration = Duration::from_secs(10);
-/// and one that sends more after this.
+/// A client is forgotten after this idle time, as by Linux' connection tracking.
+const SHORT_IDLE_TIME: Duration = Duration::from_secs(30);
+/// The same for a client whose exchange has lasted for [`SHORT_EXCHANGE`].
 const LONG_IDLE_TIME: Duration = Duration::from_secs(120);
-/// From this number of datagrams on a client has the longer idle time.
-const LONG_IDLE_DATAGRAMS: u64 = 3;
+/// An exchange that ends within this time is a single request, such as a DNS query.
+const SHORT_EXCHANGE: Duration = Duration::from_secs(2);
+/// How long a client must have been idle before a new one may take its place.
+const MIN_IDLE_TIME: Duration = Duration::from_secs(1);
 /// How often idle clients are looked for, while there are clients.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How many datagrams may wait to be sent to another node.
-const QUEUE_LENGTH: usize = 64;
+/// What a datagram that waits to be sent to another node holds beside its data, in bytes.
+const QUEUED_BYTES: usize = 256;
 
 /// The service's address that a client uses, and the client's address.
 type Key = (SocketAddr, SocketAddr);
@@ -71,16 +74,23 @@ pub(super) struct Flow {
     since: Instant,
     /// The time of the last datagram, in milliseconds since the start.
     last: AtomicU64,
-    sent: AtomicU64,
     _leases: ClientLeases,
     _owner: Owner,
 }
 
 enum FlowPath {
-    /// A socket connected to an endpoint of this node.
+    /// A socket connected to an endpoint that packets reach.
     Local(UdpSocket),
-    /// A queue for datagrams to another node.
-    Remote(mpsc::Sender<Queued>, Allowance),
+    /// A queue for datagrams to another node. The service's memory limits it.
+    Remote(mpsc::UnboundedSender<Queued>, Allowance),
+}
+
+/// The way to an endpoint.
+enum Route {
+    /// A socket with this source address.
+    Socket(SocketAddr),
+    /// A stream to this node.
+    Stream(Arc<dyn RemotePods>, Arc<str>),
 }
 
 /// A datagram for another node, with its memory.
@@ -107,13 +117,12 @@ impl Flow {
 
     /// Whether its client has been idle for long enough.
     pub(super) fn is_expired(&self) -> bool {
-        self.idle_time()
-            >= if self.sent.load(Relaxed) < LONG_IDLE_DATAGRAMS { SHORT_IDLE_TIME } else { LONG_IDLE_TIME }
+        let is_short = Duration::from_millis(self.last.load(Relaxed)) < SHORT_EXCHANGE;
+        self.idle_time() >= if is_short { SHORT_IDLE_TIME } else { LONG_IDLE_TIME }
     }
 
     fn send(&self, datagram: &[u8]) -> io::Result<()> {
         self.touch();
-        self.sent.fetch_add(1, Relaxed);
         match &self.flow_path {
             FlowPath::Local(socket) => match socket.send(datagram) {
                 // UDP datagrams may be lost.
@@ -121,11 +130,10 @@ impl Flow {
                 other => other.map(drop),
             },
             FlowPath::Remote(queue, allowance) => {
-                let Some(memory) = allowance.transfers().take(datagram.len()) else { return Ok(()) };
-                match queue.try_send((datagram.into(), memory)) {
-                    Err(mpsc::error::TrySendError::Closed(_)) => Err(io::ErrorKind::ConnectionRefused.into()),
-                    Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
-                }
+                let Some(memory) = allowance.transfers().take(datagram.len() + QUEUED_BYTES) else {
+                    return Ok(());
+                };
+                queue.send((datagram.into(), memory)).map_err(|_| io::ErrorKind::ConnectionRefused.into())
             }
         }
     }
@@ -209,18 +217,24 @@ impl Inner {
         let chosen = port.choose(self.via(frontend, client), client, Instant::now()).find(allowed);
         let Some(endpoint) = chosen else { return Ok(None) };
         let endpoint = self.config.policies.locate(endpoint);
-        let has_room = || self.flows.entries.lock().len() < MAX_CLIENTS;
-        let allowance = self.allowances.get(&port.name);
-        let bytes =
-            if matches!(endpoint.locality, Locality::Node(_)) { REMOTE_FLOW_BYTES } else { LOCAL_FLOW_BYTES };
-        let leases = self.shares.get(&port.name).take(1).zip(allowance.connections().take(bytes));
-        let leases = leases.filter(|_| has_room()).or_else(|| {
-            self.end_flows(|flow| flow.idle_time() >= Duration::from_secs(1));
-            self.lease_client(&port.name, 1, bytes).filter(|_| has_room())
-        });
+        let route = self.flow_route(&port, &endpoint, client);
+        let bytes = if matches!(route, Route::Stream(..)) { REMOTE_FLOW_BYTES } else { LOCAL_FLOW_BYTES };
+        let leases = self.lease_flow(&port.name, frontend, bytes);
         let leases = leases.ok_or_else(|| io::Error::other("too many concurrent UDP clients"))?;
         let owner = Owner::default();
-        let (flow_path, carrier) = self.flow_path(&endpoint, &owner, allowance)?;
+        let (flow_path, carrier) = match route {
+            Route::Socket(source) => {
+                let socket = ports::bind(Transport::Udp, source, &owner, sockets::datagrams)?;
+                socket.connect(ports::destination(Transport::Udp, endpoint.address)?)?;
+                (FlowPath::Local(socket), None)
+            }
+            Route::Stream(remote, node) => {
+                let (queue, datagrams) = mpsc::unbounded_channel();
+                let client = self.client_over_stream(client, &endpoint);
+                let carrier = RemoteForwarder { remote, node, to: endpoint.address, client, datagrams };
+                (FlowPath::Remote(queue, self.allowances.get(&port.name)), Some(carrier))
+            }
+        };
         let flow = Arc::new(Flow {
             key,
             client: identity,
@@ -230,7 +244,6 @@ impl Inner {
             flow_path,
             since: Instant::now(),
             last: AtomicU64::new(0),
-            sent: AtomicU64::new(0),
             _leases: leases,
             _owner: owner,
         });
@@ -245,28 +258,60 @@ impl Inner {
         Ok(Some(flow))
     }
 
-    fn flow_path(
-        &self,
-        endpoint: &Endpoint,
-        owner: &Owner,
-        allowance: Allowance,
-    ) -> io::Result<(FlowPath, Option<RemoteForwarder>)> {
-        if let (Locality::Node(node), Some(remote)) = (&endpoint.locality, &self.config.remote) {
-            let (queue, datagrams) = mpsc::channel(QUEUE_LENGTH);
-            let carrier = RemoteForwarder {
-                remote: remote.clone(),
-                node: node.clone(),
-                to: endpoint.address,
-                datagrams,
-            };
-            return Ok((FlowPath::Remote(queue, allowance), Some(carrier)));
-        }
-        // A pod with a loopback address cannot reply to 127.0.0.1, which stands for itself: so its own address is the source.
+    /// How a client's datagrams get to its endpoint. Where it can, the endpoint sees a WebAssembly pod at its own address.
+    fn flow_route(&self, port: &ServicePort, endpoint: &Endpoint, client: IpAddr) -> Route {
+        let accepts_client = match self.place(port, endpoint) {
+            Some(Place::OwnPod) => true,
+            Some(Place::RoutedPod) => self.may_show(client, endpoint),
+            Some(Place::Machine | Place::Outside) | None => false,
+        };
         let ip = endpoint.address.ip();
-        let source = if ip.is_loopback() { ip } else { Family::of(ip).unspecified() };
-        let socket = ports::bind(Transport::Udp, SocketAddr::new(source, 0), owner, sockets::datagrams)?;
-        socket.connect(ports::destination(Transport::Udp, endpoint.address)?)?;
-        Ok((FlowPath::Local(socket), None))
+        if accepts_client && client.is_ipv4() == ip.is_ipv4() && self.is_webassembly_pod(client) {
+            return Route::Socket(SocketAddr::new(client, 0));
+        }
+        match (&endpoint.locality, &self.config.remote) {
+            (Locality::Node(node), Some(remote)) => Route::Stream(remote.clone(), node.clone()),
+            _ => Route::Socket(machine_source(ip)),
+        }
+    }
+
+    /// Takes what a new flow holds. Without room, idle clients give way: first those of the same frontend.
+    fn lease_flow(&self, service: &PortName, frontend: &Frontend, bytes: usize) -> Option<ClientLeases> {
+        let has_room = || self.flows.entries.lock().len() < MAX_CLIENTS;
+        let lease = || {
+            let leases = self
+                .shares
+                .get(service)
+                .take(1)
+                .zip(self.allowances.get(service).connections().take(bytes))?;
+            has_room().then_some(leases)
+        };
+        if let Some(leases) = lease() {
+            return Some(leases);
+        }
+        self.end_idler_half(|flow| flow.frontend == *frontend);
+        if let Some(leases) = lease() {
+            return Some(leases);
+        }
+        self.end_idler_half(|_| true);
+        if has_room() { self.lease_client(service, 1, bytes) } else { None }
+    }
+
+    /// Of the idle flows among some, forgets those that have been idle for longest.
+    fn end_idler_half(&self, is_candidate: impl Fn(&Flow) -> bool) {
+        let mut idle_times: Vec<Duration> = self
+            .flows
+            .entries
+            .lock()
+            .values()
+            .filter(|(flow, _)| is_candidate(flow))
+            .map(|(flow, _)| flow.idle_time())
+            .collect();
+        idle_times.retain(|time| *time >= MIN_IDLE_TIME);
+        idle_times.sort_unstable();
+        if let Some(median) = idle_times.get(idle_times.len() / 2) {
+            self.end_flows(|flow| is_candidate(flow) && flow.idle_time() >= *median);
+        }
     }
 
     /// Forwards an endpoint's responses to its client.
@@ -313,14 +358,16 @@ struct RemoteForwarder {
     remote: Arc<dyn RemotePods>,
     node: Arc<str>,
     to: SocketAddr,
-    datagrams: mpsc::Receiver<Queued>,
+    /// The address that the endpoint is to see.
+    client: Option<IpAddr>,
+    datagrams: mpsc::UnboundedReceiver<Queued>,
 }
 
 impl RemoteForwarder {
     /// Runs until the client is forgotten or the connection has ended.
     async fn run(mut self, flow: std::sync::Weak<Flow>) {
         let outcome: io::Result<()> = async {
-            let flow_path = self.remote.datagrams(&self.node, self.to).await?;
+            let flow_path = self.remote.datagrams(&self.node, self.to, self.client).await?;
             let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
             loop {
                 tokio::select! {

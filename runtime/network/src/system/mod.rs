@@ -15,10 +15,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use ipnet::Ipv4Net;
 use socket2::Socket;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use crate::Cidrs;
@@ -87,9 +85,6 @@ pub(crate) trait Device: Send + Sync {
     fn index(&self) -> u32;
 }
 
-/// The socket from which bytes come, and the one to which they go.
-pub(crate) type Ends<'a> = (&'a TcpStream, &'a TcpStream);
-
 sampan_util::by_system! {
     /// Returns why this process cannot create routes, if it cannot.
     pub fn can_route() -> Result<(), CannotRoute>;
@@ -99,6 +94,9 @@ sampan_util::by_system! {
 
     /// Makes a netlink socket receive the multicast groups of a mask.
     pub(crate) fn subscribe(socket: &OwnedFd, groups: u32) -> io::Result<()>;
+
+    /// Enlarges a netlink socket's buffer for a request of this length in bytes.
+    pub(crate) fn make_room_to_send(socket: &OwnedFd, length: usize) -> io::Result<()>;
 
     /// Opens a netlink socket for routes in another network namespace.
     pub(crate) fn netlink_in(namespace: &File) -> io::Result<OwnedFd>;
@@ -125,11 +123,8 @@ sampan_util::by_system! {
     /// A poller for the current tokio runtime.
     pub(crate) fn poller() -> io::Result<Box<dyn Poller>>;
 
-    /// Closes a listener's connections if their clients acknowledge no data for so long, where the system can.
-    pub(crate) fn set_user_timeout(listener: &Socket, timeout: Duration) -> io::Result<()>;
-
-    /// Lets the kernel move bytes until the sender pauses or ends. It moves none where the kernel cannot.
-    pub(crate) fn splice(ends: Ends<'_>) -> BoxFuture<'_, io::Result<()>>;
+    /// Makes a connection fail if its peer acknowledges no data for so long, where the system can. Zero removes the limit.
+    pub(crate) fn set_user_timeout(socket: &Socket, timeout: Duration) -> io::Result<()>;
 }
 
 #[cfg(test)]

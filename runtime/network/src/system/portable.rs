@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -18,7 +17,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 
-use super::{CannotRoute, Device, DeviceError, Ends, NEEDS_LINUX, Netlink, Poller, Reservation};
+use super::{CannotRoute, Device, DeviceError, NEEDS_LINUX, Netlink, Poller, Reservation};
 use crate::Cidrs;
 
 fn unsupported<T>() -> io::Result<T> {
@@ -34,6 +33,10 @@ pub(super) fn netlink(_: Netlink) -> io::Result<OwnedFd> {
 }
 
 pub(super) fn subscribe(_: &OwnedFd, _: u32) -> io::Result<()> {
+    unsupported()
+}
+
+pub(super) fn make_room_to_send(_: &OwnedFd, _: usize) -> io::Result<()> {
     unsupported()
 }
 
@@ -85,10 +88,6 @@ pub(super) fn is_listening(socket: &OwnedFd) -> bool {
 /// Only the machine's own programs are clients here, and they do not vanish.
 pub(super) fn set_user_timeout(_: &socket2::Socket, _: Duration) -> io::Result<()> {
     Ok(())
-}
-
-pub(super) fn splice(_: Ends<'_>) -> BoxFuture<'_, io::Result<()>> {
-    Box::pin(std::future::ready(Ok(())))
 }
 
 pub(super) fn poller() -> io::Result<Box<dyn Poller>> {

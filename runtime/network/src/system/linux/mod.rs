@@ -2,7 +2,6 @@
 
 mod epoll;
 mod neighbours;
-mod splice;
 mod tun;
 
 use std::fs::File;
@@ -12,14 +11,13 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use ipnet::Ipv4Net;
 use rustix::net::netlink::{NETFILTER, SocketAddrNetlink};
-use rustix::net::{AddressFamily, SocketFlags, SocketType};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::thread::{CapabilitySet, LinkNameSpaceType, capabilities, move_into_link_name_space};
 use socket2::Socket;
 
-use super::{CannotRoute, Device, DeviceError, Ends, Netlink, Poller, Reservation};
+use super::{CannotRoute, Device, DeviceError, Netlink, Poller, Reservation};
 use crate::Cidrs;
 pub(super) use neighbours::{announce, is_address_in_use};
 
@@ -38,6 +36,12 @@ pub(super) fn netlink(subsystem: Netlink) -> io::Result<OwnedFd> {
 
 pub(super) fn subscribe(socket: &OwnedFd, groups: u32) -> io::Result<()> {
     Ok(rustix::net::bind(socket, &SocketAddrNetlink::new(0, groups))?)
+}
+
+pub(super) fn make_room_to_send(socket: &OwnedFd, length: usize) -> io::Result<()> {
+    // In a user namespace, the machine's limit cannot be exceeded.
+    Ok(sockopt::set_socket_send_buffer_size_force(socket, length)
+        .or_else(|_| sockopt::set_socket_send_buffer_size(socket, length))?)
 }
 
 /// A socket stays in the namespace in which it was opened.
@@ -76,17 +80,13 @@ pub(super) fn descriptors() -> io::Result<Vec<RawFd>> {
 }
 
 pub(super) fn is_listening(socket: &OwnedFd) -> bool {
-    rustix::net::sockopt::socket_acceptconn(socket) == Ok(true)
+    sockopt::socket_acceptconn(socket) == Ok(true)
 }
 
 pub(super) fn poller() -> io::Result<Box<dyn Poller>> {
     Ok(Box::new(epoll::Epoll::new()?))
 }
 
-pub(super) fn set_user_timeout(listener: &Socket, timeout: Duration) -> io::Result<()> {
-    listener.set_tcp_user_timeout(Some(timeout))
-}
-
-pub(super) fn splice((from, to): Ends<'_>) -> BoxFuture<'_, io::Result<()>> {
-    Box::pin(splice::through_pipe(from, to))
+pub(super) fn set_user_timeout(socket: &Socket, timeout: Duration) -> io::Result<()> {
+    socket.set_tcp_user_timeout(Some(timeout))
 }
