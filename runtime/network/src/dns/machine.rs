@@ -4,11 +4,12 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::fs::Metadata;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use nix::net::if_::if_nametoindex;
 use parking_lot::Mutex;
 use sampan_util::bounded;
 
@@ -67,7 +68,16 @@ impl ResolvConf {
             let keyword = words.next().unwrap_or_default();
             let words = words.map(str::to_owned);
             match keyword {
-                "nameserver" => found.servers.extend(words.take(1).filter_map(|word| server(&word))),
+                "nameserver" => found.servers.extend(words.take(1).filter_map(|word| {
+                    let server = server(&word);
+                    if server.is_none() {
+                        tracing::warn!(
+                            nameserver = word,
+                            "ignoring an invalid name server in the machine's resolv.conf"
+                        );
+                    }
+                    server
+                })),
                 // If there are several such lines, the last one is valid.
                 "search" => found.searches = words.filter_map(|word| domain(&word)).collect(),
                 "domain" => found.searches = words.take(1).filter_map(|word| domain(&word)).collect(),
@@ -88,6 +98,11 @@ fn domain(text: &str) -> Option<String> {
 fn server(text: &str) -> Option<SocketAddr> {
     if let Ok(ip) = text.parse::<IpAddr>() {
         return Some(SocketAddr::new(ip, PORT));
+    }
+    // A router that announces itself as the resolver has a link-local address, which needs its interface.
+    if let Some((ip, zone)) = text.split_once('%') {
+        let index = zone.parse().or_else(|_| if_nametoindex(zone)).ok()?;
+        return Some(SocketAddrV6::new(ip.parse().ok()?, PORT, 0, index).into());
     }
     let (ip, port) = text.strip_prefix('[')?.split_once("]:")?;
     Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
@@ -169,6 +184,14 @@ mod tests {
         assert_eq!(servers, ["192.0.2.1:53", "[2001:db8::1]:53", "192.0.2.2:5353"]);
         assert_eq!(found.searches, ["a.example", "b.example"]);
         assert_eq!(found.options, ["ndots:2", "edns0", "rotate"]);
+    }
+
+    #[test]
+    fn a_link_local_server_keeps_its_interface() {
+        let found =
+            ResolvConf::parse("nameserver fe80::1%lo\nnameserver fe80::2%7\nnameserver fe80::3%none\n");
+        let servers: Vec<_> = found.servers.iter().map(ToString::to_string).collect();
+        assert_eq!(servers, ["[fe80::1%1]:53", "[fe80::2%7]:53"]);
     }
 
     #[test]

@@ -42,12 +42,15 @@ impl NodeDns {
 }
 
 /// The cluster's DNS, which forwards to the machine's resolvers, replaces those that the pod cannot use: one at a
-/// loopback address (systemd-resolved, dnsmasq) or at another port. It also stands in while the machine has none yet.
+/// loopback address (systemd-resolved, dnsmasq), on one of the machine's links, or at another port. It also stands in while the
+/// machine has none yet.
 fn machine_servers(spec: &PodSpec, node: &NodeDns, host: &ResolvConf) -> Vec<IpAddr> {
     let host_network = spec.host_network.unwrap_or(false);
     let usable = |server: &SocketAddr| {
         let is_local = server.ip().is_loopback() || server.ip().is_unspecified();
-        if server.port() == PORT && (host_network || !is_local) { Some(server.ip()) } else { node.server }
+        let needs_interface = matches!(server, SocketAddr::V6(server) if server.scope_id() != 0);
+        let is_usable = server.port() == PORT && !needs_interface && (host_network || !is_local);
+        if is_usable { Some(server.ip()) } else { node.server }
     };
     let mut servers = Vec::new();
     add(&mut servers, host.servers.iter().filter_map(usable));

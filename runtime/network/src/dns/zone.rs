@@ -1,6 +1,7 @@
 //! The records of the cluster's names, from services and endpoint slices, by Kubernetes'
 //! specification of DNS-based service discovery. Pure.
 
+use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use ipnet::IpNet;
 use sampan_client::{ObjectKey, Reader};
 
-use crate::service::{CachedPort, CachedService, CachedSlice, Slices};
+use crate::service::{CachedEndpoint, CachedPort, CachedService, CachedSlice, Slices};
 
 /// The TTL of records in seconds; it is short because endpoints change often.
 const TTL: u32 = 5;
@@ -189,7 +190,8 @@ impl Zone {
     ) -> LookupResult {
         if let Some(external) = &service.options().external_name {
             return match (rest, absolute(external.split('.').filter(|label| !label.is_empty()))) {
-                ([], Some(target)) if external.parse::<IpAddr>().is_err() => {
+                // As in CoreDNS, a name like that of an endpoint is an alias too.
+                ([] | [_], Some(target)) if external.parse::<IpAddr>().is_err() => {
                     let alias = record(name, RData::CNAME(CNAME(target.clone())));
                     match kind {
                         RecordType::CNAME | RecordType::ANY => found(vec![alias], kind, Vec::new()),
@@ -201,6 +203,9 @@ impl Zone {
             };
         }
         match rest {
+            [] if service.options().is_headless && endpoints(objects, service).is_empty() => {
+                LookupResult::NoName
+            }
             [] if kind == RecordType::SRV => self.ports(objects, service, name, None),
             [] if service.options().is_headless => {
                 addresses(name, kind, endpoints(objects, service).into_iter().map(|one| one.address))
@@ -267,10 +272,13 @@ impl Zone {
             service.ports.iter().filter(|port| is_wanted(port)).for_each(|port| add(port.number, &own));
             extra = service.addresses.iter().copied().map(|ip| record(&own, data(ip))).collect();
         }
+        // TCP and UDP may have the same port.
+        let mut seen = HashSet::new();
+        answers.retain(|answer| seen.insert(answer.data.clone()));
         if answers.is_empty() { LookupResult::NoData } else { LookupResult::Records { answers, extra } }
     }
 
-    /// The names for an address: its service's name, or its endpoint names in headless services.
+    /// The names for an address: its service's name, or its names as an endpoint of services.
     fn reverse(&self, objects: &dyn Objects, name: &Name, kind: RecordType, ip: IpAddr) -> LookupResult {
         let mut names: Vec<Name> = objects
             .services(&|service| service.addresses.contains(&ip))
@@ -283,13 +291,15 @@ impl Zone {
             let (Some(namespace), Some(service)) = (&slice.metadata.namespace, &slice.service) else {
                 continue;
             };
-            let Some(service) =
-                objects.service(namespace, service).filter(|service| service.options().is_headless)
-            else {
-                continue;
-            };
+            let Some(service) = objects.service(namespace, service) else { continue };
             let own = self.name_of(&service);
-            let named = slice.endpoints.iter().filter(|endpoint| endpoint.addresses.contains(&ip));
+            let is_published =
+                |endpoint: &&CachedEndpoint| endpoint.ready || service.options().publishes_not_ready;
+            let named = slice
+                .endpoints
+                .iter()
+                .filter(is_published)
+                .filter(|endpoint| endpoint.addresses.contains(&ip));
             names.extend(named.filter_map(|one| own.prepend_label(label(one.hostname.as_deref(), ip)).ok()));
         }
         names.sort();

@@ -67,11 +67,11 @@ fn names_have_the_records_of_the_specification() {
         ("db-2.db.default.svc.cluster.local. A", "!"),
         ("10-42-0-6.db.default.svc.cluster.local. A", "+10.42.0.6"),
         ("early.default.svc.cluster.local. A", "+10.42.0.9"),
-        ("empty.default.svc.cluster.local. A", "-"),
+        ("empty.default.svc.cluster.local. A", "!"),
         // Aliases.
         ("docs.default.svc.cluster.local. A", "=docs.example."),
         ("docs.default.svc.cluster.local. CNAME", "+docs.example."),
-        ("x.docs.default.svc.cluster.local. A", "!"),
+        ("x.docs.default.svc.cluster.local. A", "=docs.example."),
         // Pods, and the zone's own records.
         ("10-42-0-7.default.pod.cluster.local. A", "+10.42.0.7"),
         ("fd00--7.default.pod.cluster.local. AAAA", "+fd00::7"),
@@ -123,8 +123,10 @@ fn addresses_have_names() {
     for (question, expected) in [
         ("80.0.43.10.in-addr.arpa. PTR", "+web.default.svc.cluster.local."),
         ("8.0.42.10.in-addr.arpa. PTR", "+db-1.db.default.svc.cluster.local."),
-        // An endpoint has no name in a service that has an address of its own.
-        ("7.0.42.10.in-addr.arpa. PTR", "+db-0.db.default.svc.cluster.local."),
+        (
+            "7.0.42.10.in-addr.arpa. PTR",
+            "+db-0.db.default.svc.cluster.local., one.web.default.svc.cluster.local.",
+        ),
         ("6.0.42.10.in-addr.arpa. PTR", "+10-42-0-6.db.default.svc.cluster.local."),
         ("99.0.43.10.in-addr.arpa. PTR", "!"),
         ("80.0.43.10.in-addr.arpa. A", "-"),
