@@ -1,8 +1,8 @@
-//! Lets Linux pods reach the networks on all of the machine's interfaces, without making the machine a router between
-//! those networks.
+//! Lets Linux pods reach the networks on all of the machine's interfaces, and clients there the endpoints of services, without
+//! making the machine a router between those networks.
 //!
 //! The kernel forwards a reply to a pod only if forwarding is on for the interface at which the reply arrives. Where this
-//! module has turned it on, a rule drops the forwarded packets that are not for a pod.
+//! module has turned it on, a rule drops the forwarded packets that are neither for a pod nor for an endpoint.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -33,6 +33,15 @@ impl Forwarding {
         // The rules come first, so that there is no moment without them.
         self.restrict(family, &off)?;
         off.iter().try_for_each(|interface| sysctl::forward_for_pods(interface, family))
+    }
+
+    /// Turns forwarding off where this module has turned it on. Without a running node, nothing would restore the rules after
+    /// `nft flush ruleset`, and the machine would be a router.
+    pub(crate) fn disable(&mut self, family: Family) -> io::Result<()> {
+        for interface in sysctl::forwarding_for_pods(family) {
+            sysctl::stop_forwarding(&interface, family)?;
+        }
+        self.restrict(family, &BTreeSet::new())
     }
 
     /// Brings the rules up to date, for the interfaces that forward only for pods and for `new` ones.
@@ -73,5 +82,7 @@ fn table(family: Family, interfaces: &BTreeSet<String>) -> Vec<Message> {
         [vec![meta(IN_NAME), compare(EQUAL, &name)], elsewhere.to_vec(), vec![verdict(netfilter::DROP)]]
             .concat()
     };
-    netfilter::table(family, TABLE, &[(FORWARD, interfaces.iter().map(rule).collect())])
+    let mut rules = vec![[netfilter::is_translated(true), vec![verdict(netfilter::ACCEPT)]].concat()];
+    rules.extend(interfaces.iter().map(rule));
+    netfilter::table(family, TABLE, &[(FORWARD, rules)])
 }

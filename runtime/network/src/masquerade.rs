@@ -18,7 +18,7 @@ use crate::{Cidrs, Family};
 const POSTROUTING: u32 = 4;
 const PRIORITY: i32 = 100;
 /// What the name of the overlay's interface begins with.
-const OVERLAY: &[u8] = b"sampan";
+pub(crate) const OVERLAY: &[u8] = b"sampan";
 
 /// Masquerades packets from `pods` to addresses outside `cluster`. Another call replaces the rule.
 ///
@@ -35,7 +35,7 @@ pub(crate) fn restore(pods: Cidrs, cluster: Cidrs) -> io::Result<()> {
 }
 
 fn name(pods: IpNet) -> String {
-    format!("sampan-{}", pods.network()).replace(':', "-")
+    format!("sampan-masquerade-{}", pods.network()).replace(':', "-")
 }
 
 /// All messages of the transaction.

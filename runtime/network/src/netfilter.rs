@@ -50,10 +50,15 @@ const NESTED: u16 = 0x8000;
 const ERROR: u16 = 2;
 /// The length in bytes of the netlink header that each message begins with.
 pub(crate) const HEADER: usize = 16;
+/// A request must fit into its socket's buffer. From this length in bytes on, the default size may not do.
+const LARGE_REQUEST: usize = 64 << 10;
 /// The number by which `nft` knows ports as a type of field.
 pub(crate) const PORT_TYPE: u32 = 13;
 /// The beginning of the names of all tables that this program creates.
 const TABLE_PREFIX: &str = "sampan-";
+
+/// A list of expressions.
+pub(crate) type Rule = Vec<Vec<u8>>;
 
 /// How long a table lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,13 +215,32 @@ pub(crate) fn open() -> io::Result<OwnedFd> {
 
 /// Sends a request over a netlink socket. Returns the responses, or the first error among them.
 pub(crate) fn exchange(socket: &OwnedFd, request: &[u8]) -> io::Result<Vec<u8>> {
+    let mut answers = Vec::new();
+    exchange_in_parts(socket, request, |part| answers.extend_from_slice(part))?;
+    Ok(answers)
+}
+
+/// Like [`exchange`], but passes the responses on as they are read. Each part has whole messages.
+pub(crate) fn exchange_in_parts(
+    socket: &OwnedFd,
+    request: &[u8],
+    mut take: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    if request.len() > LARGE_REQUEST {
+        system::make_room_to_send(socket, request.len())?;
+    }
     rustix::net::send(socket, request, SendFlags::empty())?;
     // The kernel has processed all messages when `send` returns, so all its responses can be read at once.
-    let (mut answers, mut part) = (Vec::new(), [0; 8192]);
+    let mut buffer = [0; 8192];
+    let mut outcome = Ok(());
     loop {
-        match rustix::net::recv(socket, &mut part[..], RecvFlags::DONTWAIT) {
-            Ok((count, _)) => answers.extend_from_slice(part.get(..count).unwrap_or_default()),
-            Err(rustix::io::Errno::AGAIN) => return check(&answers).map(|()| answers),
+        match rustix::net::recv(socket, &mut buffer[..], RecvFlags::DONTWAIT) {
+            Ok((count, _)) => {
+                let part = buffer.get(..count).unwrap_or_default();
+                outcome = outcome.and_then(|()| check(part));
+                take(part);
+            }
+            Err(rustix::io::Errno::AGAIN) => return outcome,
             Err(error) => return Err(error.into()),
         }
     }
@@ -308,6 +332,34 @@ pub(crate) fn mask(bits: &[u8]) -> Vec<u8> {
 /// Compares the beginning of register 1 with these bytes.
 pub(crate) fn compare(operator: u32, bytes: &[u8]) -> Vec<u8> {
     expression("cmp", &[number(1, 1), number(2, operator), value(3, bytes)])
+}
+
+/// Matches the packets of a protocol.
+pub(crate) fn protocol(protocol: u8) -> Rule {
+    vec![meta(META_PROTOCOL), compare(EQUAL, &[protocol])]
+}
+
+/// Matches the TCP segments that open (or do not open) a connection.
+pub(crate) fn is_syn(wanted: bool) -> Rule {
+    const FLAGS: u32 = 13;
+    const SYN: u8 = 0x02;
+    const ACK: u8 = 0x10;
+    vec![
+        load(1, TRANSPORT_HEADER, FLAGS, 1),
+        mask(&[SYN | ACK]),
+        compare(if wanted { EQUAL } else { UNEQUAL }, &[SYN]),
+    ]
+}
+
+/// Matches the packets of connections whose destination was (or was not) translated.
+pub(crate) fn is_translated(wanted: bool) -> Rule {
+    const STATUS: u32 = 2;
+    const DESTINATION_NAT: u32 = 0x20;
+    vec![
+        expression("ct", &[number(2, STATUS), number(1, 1)]),
+        mask(&DESTINATION_NAT.to_ne_bytes()),
+        compare(if wanted { UNEQUAL } else { EQUAL }, &[0; 4]),
+    ]
 }
 
 /// Ends a chain with [`ACCEPT`] or [`DROP`].

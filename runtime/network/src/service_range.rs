@@ -1,14 +1,18 @@
 //! Makes the services' addresses local to this machine: by a route if possible, otherwise by
 //! loopback addresses that replace them.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use ipnet::Ipv4Net;
+use parking_lot::Mutex;
 
+use crate::forwarding::Forwarding;
 use crate::pod_network::SetUp;
 use crate::port_space::{FirstAddress, PortSpace};
-use crate::{Cidrs, LocalPorts, LoopbackRanges, NetworkError, loopback, route};
+use crate::{Cidrs, Family, LocalPorts, LoopbackRanges, NetworkError, loopback, route, sysctl};
 
 /// The services' addresses on this machine.
 #[derive(Clone, Debug)]
@@ -17,6 +21,8 @@ pub struct ServiceRange {
     reachability: Reachability,
     ports: PortSpace,
     local_ports: Option<LocalPorts>,
+    /// The families in which [`ServiceRange::forward_clients`] was called, with its results.
+    forwarded: Arc<Mutex<HashMap<Family, bool>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +51,13 @@ impl ServiceRange {
                 .inspect_err(warn)
                 .map_or(Reachability::Substituted(loopback::SERVICES), |()| Reachability::Routed)
         };
-        Self { range, reachability, ports: PortSpace::default(), local_ports: None }
+        Self {
+            range,
+            reachability,
+            ports: PortSpace::default(),
+            local_ports: None,
+            forwarded: Arc::default(),
+        }
     }
 
     /// Gives routed addresses a port space of their own. `pods` is the range of this node's pods.
@@ -73,6 +85,25 @@ impl ServiceRange {
     /// The address at which clients reach a socket that is bound to `bound`.
     pub fn public_address(&self, bound: SocketAddr) -> SocketAddr {
         self.ports.public_address(bound)
+    }
+
+    /// The range itself.
+    pub(crate) fn range(&self) -> Cidrs {
+        self.range
+    }
+
+    /// From now on, the machine forwards clients from other machines to endpoints on other machines. Returns whether it can.
+    pub(crate) fn forward_clients(&self, family: Family) -> bool {
+        let enable = || {
+            let warn = |error: &io::Error| tracing::warn!(%error, "failed to enable IP forwarding: the node's proxy forwards clients to other machines");
+            sysctl::can_forward(family) && Forwarding::default().enable(family).inspect_err(warn).is_ok()
+        };
+        *self.forwarded.lock().entry(family).or_insert_with(enable)
+    }
+
+    /// Whether [`ServiceRange::forward_clients`] has succeeded.
+    pub(crate) fn forwards_clients(&self, family: Family) -> bool {
+        self.forwarded.lock().get(&family) == Some(&true)
     }
 
     /// Creates the nftables tables again that another program has deleted.

@@ -1,13 +1,15 @@
 //! The kernel's network settings that pods need.
 //!
-//! They are not reverted when the node stops, because Linux pods may go on running. The former value of each setting that
+//! Most are not reverted when the node stops, because Linux pods may go on running. The former value of each setting that
 //! is not of this program's own interfaces is recorded in `/run`, which a reboot empties as it resets the settings.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
+use sampan_resources::Budget;
 use sampan_util::bounded;
 
 use crate::Family;
@@ -48,6 +50,11 @@ pub(crate) fn forward_for_pods(interface: &str, family: Family) -> io::Result<()
     forwarding(interface, family).map_or(Ok(()), |setting| turn_on(&setting))
 }
 
+/// Undoes [`forward_for_pods`]. The record stays, and has the same value.
+pub(crate) fn stop_forwarding(interface: &str, family: Family) -> io::Result<()> {
+    forwarding(interface, family).map_or(Ok(()), |setting| std::fs::write(setting, "0"))
+}
+
 /// Whether [`forward_for_pods`] would change something.
 pub(crate) fn lacks_forwarding(interface: &str, family: Family) -> bool {
     let is_off = forwarding(interface, family).is_some_and(|setting| !is_on(&setting));
@@ -64,6 +71,38 @@ pub(crate) fn forwarding_for_pods(family: Family) -> BTreeSet<String> {
         return BTreeSet::new();
     }
     recorded().iter().filter_map(|(setting, _)| interface(setting)).collect()
+}
+
+/// Whether [`forward_for_pods`] is enough to make the machine forward a family.
+pub(crate) fn can_forward(family: Family) -> bool {
+    family == Family::V4 || forwards_by_interface() || is_router(family)
+}
+
+/// Adapts connection tracking to a node whose services depend on it. Only the first call has an effect. In a network namespace
+/// or a container, some settings are read-only and stay as they are.
+pub(crate) fn prepare_connection_tracking() {
+    /// As many connections as kube-proxy allows at least.
+    const MAX_CONNECTIONS: u64 = 128 << 10;
+    /// The bytes of the memory budget for each connection, of which the kernel needs a third.
+    const BUDGET_PER_CONNECTION: u64 = 1 << 10;
+    static PREPARED: Once = Once::new();
+
+    PREPARED.call_once(|| {
+        // Otherwise a late segment would not be translated, and the reset for it would end its connection.
+        let mut outcome = turn_on(Path::new("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal"));
+        // By default a machine of 256 MiB tracks about 2,000 connections, closed ones included, and then drops new ones.
+        let setting = Path::new("/proc/sys/net/netfilter/nf_conntrack_max");
+        let wanted = (Budget::default().capacity() / BUDGET_PER_CONNECTION).min(MAX_CONNECTIONS);
+        let present =
+            bounded::read_small_string(setting).ok().and_then(|text| text.trim().parse::<u64>().ok());
+        // Zero means that there is no limit.
+        if present.is_some_and(|present| (1..wanted).contains(&present)) {
+            outcome = outcome.and(change(setting, &wanted.to_string()));
+        }
+        if let Err(error) = outcome {
+            tracing::debug!(%error, "failed to change a setting of connection tracking");
+        }
+    });
 }
 
 /// Whether forwarding is on for the whole machine.

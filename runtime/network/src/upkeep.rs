@@ -21,6 +21,21 @@ pub async fn run(pods: Arc<PodNetwork>, services: ServiceRange, shutdown: Cancel
         tracing::warn!(%error, "failed to watch the machine's routes and nftables: Linux pods cannot reach addresses outside the cluster");
     }
     shutdown.cancelled().await;
+    if *pods.how() == SetUp::Routed
+        && let Err(error) = stop_forwarding(&pods)
+    {
+        tracing::warn!(%error, "failed to turn IP forwarding off again");
+    }
+}
+
+/// Only Linux pods need forwarding while no node runs. They may be those of another node on this machine.
+fn stop_forwarding(pods: &PodNetwork) -> io::Result<()> {
+    for family in pods.net().families() {
+        if !Rtnetlink::open()?.own_routes(family)?.iter().any(|route| route.leads_to_pod()) {
+            Forwarding::default().disable(family)?;
+        }
+    }
+    Ok(())
 }
 
 async fn follow(pods: &PodNetwork, services: &ServiceRange) -> io::Result<()> {
@@ -48,6 +63,8 @@ fn repair(pods: &PodNetwork, services: &ServiceRange, forwarding: &mut Forwardin
         let forwarded = has_linux_pods(pods.net(), family).and_then(|has_pods| {
             if has_pods {
                 pods.masquerade();
+            }
+            if has_pods || services.forwards_clients(family) {
                 forwarding.enable(family)
             } else {
                 forwarding.restrict(family, &BTreeSet::new())
@@ -59,7 +76,7 @@ fn repair(pods: &PodNetwork, services: &ServiceRange, forwarding: &mut Forwardin
 }
 
 /// Whether a route of the CNI plugin leads to a pod of the range.
-fn has_linux_pods(pods: Cidrs, family: Family) -> io::Result<bool> {
+pub(crate) fn has_linux_pods(pods: Cidrs, family: Family) -> io::Result<bool> {
     let routes = Rtnetlink::open()?.own_routes(family)?;
     Ok(routes.iter().any(|route| route.leads_to_pod() && pods.contains(route.destination.addr())))
 }

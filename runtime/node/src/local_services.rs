@@ -10,7 +10,11 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use sampan_client::ObjectKey;
+use sampan_http::buffers::Pools;
+use sampan_http::buffers::copy::copy_bidirectional;
+use sampan_http::buffers::relayed::Relayed;
 use sampan_network::Proxy;
+use sampan_resources::Consumer;
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
 use sampan_base::error::{CommandError, WithContext};
@@ -87,12 +91,9 @@ async fn relay(listener: TcpListener, path: PathBuf) {
 }
 
 /// Carries one connection. It fails only if the socket cannot be reached.
-async fn carry(mut client: TcpStream, path: &Path) -> io::Result<()> {
-    // With a reset, the client cannot mistake a failure for the end of a response.
-    let mut program = UnixStream::connect(path).await.inspect_err(|_| drop(client.set_zero_linger()))?;
-    drop(client.set_nodelay(true));
-    if tokio::io::copy_bidirectional(&mut client, &mut program).await.is_err() {
-        drop(client.set_zero_linger());
-    }
+async fn carry(client: TcpStream, path: &Path) -> io::Result<()> {
+    let mut client = Relayed::client(client);
+    let mut program = UnixStream::connect(path).await?;
+    drop(copy_bidirectional(&mut client, &mut program, &Pools::of(Consumer::Traffic).allowance()).await);
     Ok(())
 }

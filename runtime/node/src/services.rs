@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -19,9 +19,9 @@ use sampan_network::dns::{LookupError, Resolver};
 use sampan_network::policy::Acceptance;
 use sampan_network::policy::sockets::{self, Connection};
 use sampan_network::proxy::UNPRIVILEGED;
-use sampan_network::service::{self, CachedSlice, Endpoint, PortName, Protocol, Slices};
+use sampan_network::service::{CachedService, CachedSlice, PortName, Protocol, Slices};
 use sampan_network::{
-    Announcer, Family, LocalHandler, LocalPods, Overlay, PodNetwork, Policies, Proxy, ProxyConfig,
+    Announcer, Family, LocalHandler, LocalPods, Overlay, PodNetwork, Policies, Proxy, ProxyConfig, ProxyMode,
     RemotePodForwarder, ServiceRange, SiteChannels, StandIn, own_addresses,
 };
 use sampan_wasm::{HostNetwork, ResolveError, Transport, WasmRuntime};
@@ -34,6 +34,7 @@ use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::NodeSettings;
 use sampan_process::components::Components;
 use sampan_process::running::RunningServices;
+use sampan_util::late::Late;
 
 /// After a change of the policies, further changes within this time are handled together with it.
 const POLICY_DEBOUNCE: Duration = Duration::from_millis(500);
@@ -56,9 +57,9 @@ pub(crate) struct ClusterNetwork {
     pub(crate) overlay: Overlay,
     pub(crate) dns: DnsSocket,
     /// Set after the runtime was created, because the proxy needs it.
-    proxy: OnceLock<Proxy>,
+    proxy: Late<Proxy>,
     /// Set in clusters of several machines.
-    far: OnceLock<RemotePodForwarder>,
+    far: Late<RemotePodForwarder>,
     /// When the last warning about a policy was logged.
     warned: parking_lot::Mutex<Option<Instant>>,
 }
@@ -89,8 +90,8 @@ impl ClusterNetwork {
             policies,
             overlay,
             dns: DnsSocket::default(),
-            proxy: OnceLock::new(),
-            far: OnceLock::new(),
+            proxy: Late::default(),
+            far: Late::default(),
             warned: parking_lot::Mutex::default(),
         }
     }
@@ -100,16 +101,9 @@ impl ClusterNetwork {
         &self.services
     }
 
-    /// Tells the proxy that this node can run Linux pods.
-    pub(crate) fn expect_linux_pods(&self) {
-        if let Some(proxy) = self.proxy.get() {
-            proxy.expect_linux_pods();
-        }
-    }
-
     /// Sets the connections to pods of other nodes, which pods use from then on. Only the first call has an effect.
     pub(crate) fn set_remote_pods(&self, far: RemotePodForwarder) {
-        drop(self.far.set(far));
+        self.far.set(far);
     }
 }
 
@@ -269,33 +263,10 @@ fn key(pod: &PodRef) -> ObjectKey {
     ObjectKey::new(pod.namespace.as_str(), pod.name.as_str())
 }
 
-fn protocol(transport: Transport) -> Protocol {
+pub(crate) fn protocol(transport: Transport) -> Protocol {
     match transport {
         Transport::Tcp => Protocol::Tcp,
         Transport::Udp => Protocol::Udp,
-    }
-}
-
-/// Applies the network policies to the host ports of Linux pods.
-pub(crate) struct HostPortClients(pub(crate) Policies);
-
-impl std::fmt::Debug for HostPortClients {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("HostPortClients").finish_non_exhaustive()
-    }
-}
-
-#[async_trait]
-impl sampan_linux::HostPortPolicy for HostPortClients {
-    async fn allows(&self, client: IpAddr, pod: SocketAddr, by: Transport) -> bool {
-        // Linux pods outlive the node's process, so their ports open before the policies have been read.
-        self.0.usable().await;
-        self.0.may_pass(client, &Endpoint { address: pod, locality: service::Locality::Here }, protocol(by))
-    }
-
-    async fn until_forbidden(&self, client: IpAddr, pod: SocketAddr, by: Transport) {
-        let to = Endpoint { address: pod, locality: service::Locality::Here };
-        self.0.until_forbidden(|policies| policies.may_pass(client, &to, protocol(by))).await;
     }
 }
 
@@ -352,7 +323,6 @@ pub(crate) fn start(
         descriptors: sampan_resources::limits::descriptors(),
         memory: sampan_http::buffers::Pools::of(sampan_resources::Consumer::Traffic),
         announced,
-        mode: around.settings.proxy_mode,
         node: around.node.to_owned(),
         pods: around.ranges.cluster_cidr,
         own_pods: around.pods.net(),
@@ -390,7 +360,7 @@ pub(crate) fn start(
     let own_node = informers.informer(&format!("metadata.name={}", around.node));
     own_node.on_change(move |change| by_node.node_changed(change));
     // This runs only once, so the value is not set yet.
-    drop(around.network.proxy.set(proxy.clone()));
+    around.network.proxy.set(proxy.clone());
     crate::local_services::start(
         components,
         &proxy,
@@ -406,6 +376,7 @@ pub(crate) fn start(
     components.start("policies", STOP_TIMEOUT, |shutdown| policies.follow(client, informers, shutdown));
     let (carrying, families) = (proxy.clone(), families(around.pods));
     let is_loopback_only = around.settings.is_loopback_only;
+    let by_kernel = forward_by_kernel(proxy.clone(), around.settings.proxy_mode, informers);
     components.start("services", STOP_TIMEOUT, |shutdown| async move {
         // The addresses begin with the node's, and then stay at that.
         let following = async {
@@ -413,7 +384,7 @@ pub(crate) fn start(
                 own_addresses::follow(families, own.clone(), shutdown.clone()).await;
             }
         };
-        tokio::join!(carrying.run(shutdown.clone()), following);
+        tokio::join!(shutdown.run_until_cancelled(by_kernel), carrying.run(shutdown.clone()), following);
         services.tear_down();
     });
     let ports = around.settings.ingress;
@@ -437,6 +408,21 @@ pub(crate) fn start(
         IngressProxy::new(config, informers).with_context(|| "ingresses cannot be served".to_owned())?;
     start_ingresses(components, ingresses, around.network.policies.clone());
     Ok(())
+}
+
+/// Lets the kernel forward connections, once the proxy knows all services.
+fn forward_by_kernel(
+    proxy: Proxy,
+    mode: ProxyMode,
+    informers: &mut SharedInformers,
+) -> impl Future<Output = ()> + use<> {
+    let services = informers.reader::<CachedService>();
+    let slices = informers.reader::<CachedSlice>();
+    async move {
+        if services.synced().await && slices.synced().await {
+            proxy.forward_by_kernel(mode).await;
+        }
+    }
 }
 
 /// The ingress' default certificate, for the names of the node and of the host, also by multicast DNS.

@@ -27,7 +27,7 @@ pub struct Machine {
     pub port: u16,
     /// The ID of its key.
     pub key: String,
-    /// Whether it exchanges notes with the other nodes of its site. Servers, and agents of version 0.5, do not.
+    /// Whether it exchanges notes with the other nodes of its site. Servers do not.
     #[serde(default)]
     pub notes: bool,
 }

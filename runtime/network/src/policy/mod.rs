@@ -278,6 +278,11 @@ impl Policies {
             .is_some_and(|table| table.pod_at(&self.0.node, address).is_some_and(|pod| table.isolates(pod)))
     }
 
+    /// Whether it is known that no policy restricts the connections to a pod of any node.
+    pub(crate) fn is_open(&self, address: IpAddr) -> bool {
+        self.table().is_none_or(|table| table.pod_with(address).is_some_and(|pod| !table.isolates(pod)))
+    }
+
     /// Notified when policies have changed.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.version.subscribe()

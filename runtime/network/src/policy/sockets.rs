@@ -110,6 +110,7 @@ mod tests {
     use std::io::Read as _;
     use std::net::{TcpListener, TcpStream};
     use std::os::fd::AsRawFd as _;
+    use std::time::{Duration, Instant};
 
     use super::*;
 
@@ -135,10 +136,16 @@ mod tests {
         let (_taken, _also) = (listener.accept().unwrap(), listener.accept().unwrap());
         let wanted = Connection { local: one.local_addr().unwrap(), remote: address, accepted: false };
         let name = std::fs::read_link(format!("/proc/self/fd/{}", other.as_raw_fd())).unwrap();
-        let is_wanted = |connection| {
+        let descriptors_of_other = || {
             let all = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
-            let of_other = all.filter(|entry| std::fs::read_link(entry.path()).is_ok_and(|to| to == name));
-            assert!(connection != wanted || of_other.count() == 1, "only one socket is copied at a time");
+            all.filter(|entry| std::fs::read_link(entry.path()).is_ok_and(|to| to == name)).count()
+        };
+        let is_wanted = |connection| {
+            let deadline = Instant::now() + Duration::from_secs(30);
+            // Other tests of this process copy each socket too, but their copies go away.
+            while connection == wanted && descriptors_of_other() != 1 {
+                assert!(Instant::now() < deadline, "only one socket is copied at a time");
+            }
             connection == wanted
         };
         assert_eq!(end(is_wanted).unwrap(), 1);

@@ -68,10 +68,10 @@ impl Policies {
 
     /// Whether the node of the pod `to` knows, as far as its policies need it, which pod of this node `client` is.
     pub(crate) fn is_recognised(&self, client: IpAddr, to: IpAddr) -> bool {
-        let Some(table) = self.table() else { return true };
-        if table.pod_with(to).is_some_and(|pod| !table.isolates(pod)) {
+        if self.is_open(to) {
             return true;
         }
+        let Some(table) = self.table() else { return true };
         let starting = self.0.starting.lock();
         let recent =
             starting.shown.iter().filter(|(at, _)| at.elapsed() < PROPAGATION_DELAY).map(|(_, pod)| pod);

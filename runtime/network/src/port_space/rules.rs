@@ -10,9 +10,9 @@ use ipnet::IpNet;
 use super::FirstAddress;
 use super::pairs::{FIRST_SUBSTITUTE, Pair};
 use crate::netfilter::{
-    self, AT_MOST, CREATE, Chain, DELETE_ELEMENTS, EQUAL, LESS, Lifetime, MAP, META_PROTOCOL, Message,
-    NETWORK_HEADER, NEW_ELEMENTS, NEW_SET, PORT_TYPE, TRANSPORT_HEADER, UNEQUAL, attribute, compare,
-    expression, load, mask, meta, nested, number, text, value, within_header,
+    self, AT_MOST, CREATE, Chain, DELETE_ELEMENTS, EQUAL, LESS, Lifetime, MAP, Message, NETWORK_HEADER,
+    NEW_ELEMENTS, NEW_SET, PORT_TYPE, Rule, TRANSPORT_HEADER, UNEQUAL, attribute, compare, expression,
+    is_syn, load, nested, number, protocol, text, value, within_header,
 };
 use crate::service::Protocol;
 use crate::{Family, cidrs};
@@ -24,21 +24,15 @@ const OUTPUT: Chain = Chain { name: "output", kind: "filter", hook: 3, priority:
 // Offsets in the headers of TCP, UDP and ICMP.
 const SOURCE_PORT: u32 = 0;
 const DESTINATION_PORT: u32 = 2;
-const TCP_FLAGS: u32 = 13;
 const TCP_CHECKSUM: u32 = 16;
 const UDP_CHECKSUM: u32 = 6;
 const ICMP_CHECKSUM: u32 = 2;
 /// The offset of the packet that an ICMP error quotes.
 const QUOTED: u32 = 8;
-const SYN: u8 = 0x02;
-const ACK: u8 = 0x10;
 // Numbers of <linux/netfilter/nf_tables.h>.
 const SOCKET_WILDCARD: u32 = 2;
 const REJECT_WITH_ICMP: u32 = 0;
 const REJECT_WITH_RESET: u32 = 1;
-
-/// A list of expressions.
-type Rule = Vec<Vec<u8>>;
 
 /// See the module's description.
 #[derive(Debug)]
@@ -140,10 +134,8 @@ impl Table {
         let to = self.covered(NETWORK_HEADER, source + length);
         let is_wildcard =
             vec![expression("socket", &[number(1, SOCKET_WILDCARD), number(2, 1)]), compare(EQUAL, &[1])];
-        let is_first =
-            vec![load(1, TRANSPORT_HEADER, TCP_FLAGS, 1), mask(&[SYN | ACK]), compare(EQUAL, &[SYN])];
         let reset = vec![expression("reject", &[number(1, REJECT_WITH_RESET)])];
-        let tcp = [to.clone(), protocol(Protocol::Tcp.number()), is_first, is_wildcard.clone(), reset];
+        let tcp = [to.clone(), protocol(Protocol::Tcp.number()), is_syn(true), is_wildcard.clone(), reset];
         // For the reply to a masqueraded datagram, the kernel would look for a socket with the public port.
         let is_no_substitute = vec![
             load(1, TRANSPORT_HEADER, DESTINATION_PORT, 2),
@@ -175,10 +167,6 @@ impl Table {
         }
         rule
     }
-}
-
-fn protocol(protocol: u8) -> Rule {
-    vec![meta(META_PROTOCOL), compare(EQUAL, &[protocol])]
 }
 
 /// The rules that swap one port in the TCP and UDP packets that match `condition`.

@@ -172,7 +172,6 @@ fn node(number: u8) -> Proxy {
     let proxy = Proxy::new(ProxyConfig {
         slices: Slices::new(&name),
         node: name,
-        mode: ProxyMode::Userspace,
         pods,
         own_pods,
         services: ServiceRange::set_up("127.43.0.0/16".parse().unwrap(), &crate::SetUp::Routed),

@@ -43,9 +43,9 @@ impl Frontends {
         self.0.keys()
     }
 
-    /// The frontends for clients outside the cluster.
-    pub(super) fn external(&self) -> impl Iterator<Item = &Frontend> {
-        self.0.keys().filter(|frontend| !matches!(frontend.at, FrontendKind::Cluster(_)))
+    /// Whether the machine has an address for a frontend, even if the port is not available there.
+    pub(super) fn has_sockets(&self, frontend: &Frontend) -> bool {
+        self.0.get(frontend).is_some_and(|sockets| !sockets.is_empty())
     }
 
     fn has_failed(&self) -> bool {
@@ -129,7 +129,7 @@ impl Inner {
             }
         }
         self.record_failure(&frontends);
-        self.offload(&frontends, frontends.external());
+        self.update_kernel(&frontends, frontends.all());
     }
 
     /// Retries the ports that could not be opened.
@@ -143,7 +143,7 @@ impl Inner {
             }
         }
         self.record_failure(&frontends);
-        self.offload(&frontends, frontends.external());
+        self.update_kernel(&frontends, frontends.all());
     }
 
     fn record_failure(&self, frontends: &Frontends) {

@@ -6,32 +6,28 @@
 //! request, clients wait for the first pod instead ([`waiting`]). One task watches all sockets ([`sockets`]). Each
 //! open TCP connection has a task of its own ([`tcp`]); datagrams need none ([`udp`]). An HTTP handler in this
 //! process gets the client's connection itself ([`LocalPods`]). WebAssembly pods call [`Proxy::route`] and connect to the
-//! endpoint directly. Where it can, the kernel forwards connections in the proxy's place ([`offload`]).
+//! endpoint directly. Where it can, the kernel forwards connections in the proxy's place ([`kernel`]).
 
 mod access;
 #[cfg(test)]
 mod access_tests;
-mod conntrack;
 mod demand;
-mod dnat;
 mod frontends;
 mod health;
-mod offload;
-mod relays;
+mod kernel;
 mod shares;
 mod silent;
 mod sockets;
-mod splice;
 mod tcp;
 #[cfg(test)]
 mod tests;
 mod udp;
+mod vanished;
 mod waiting;
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
@@ -44,7 +40,7 @@ use sampan_http::buffers::{Allowances, Pools};
 use sampan_resources::ports::Owner;
 use sampan_resources::{Pool, Shares};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
@@ -62,17 +58,16 @@ use access::NewSockets;
 use demand::Demand;
 use frontends::Frontends;
 pub use frontends::UNPRIVILEGED;
-use offload::Offload;
-pub use offload::ProxyMode;
-use relays::Relays;
+pub use kernel::ProxyMode;
+use kernel::{Kernel, Place};
 use silent::SilentNodes;
 use sockets::Sockets;
 pub use sockets::listen;
 pub(crate) use sockets::reset_on_close;
-#[cfg(target_os = "linux")]
-pub(crate) use splice::PIPE_BYTES;
 use tcp::Dialled;
 use udp::Flows;
+use vanished::Shortage;
+pub use vanished::require_responses;
 use waiting::WaitEvents;
 
 /// The label with a node's zone. A node's site takes its place.
@@ -81,8 +76,6 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long [`Proxy::connect`] waits for a node that does not respond, if the service has endpoints on others.
 const SILENT_NODE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often to check for a firewall that would drop what the kernel forwards.
-const FIREWALL_CHECK: Duration = Duration::from_secs(10);
 
 /// Receives messages for users about a service: the service's port, a reason in one word, a sentence.
 pub type Report = dyn Fn(&PortName, &str, String) + Send + Sync;
@@ -91,8 +84,6 @@ pub type Report = dyn Fn(&PortName, &str, String) + Send + Sync;
 pub struct ProxyConfig {
     /// This node's name.
     pub node: String,
-    /// Whether the kernel may forward connections.
-    pub mode: ProxyMode,
     /// The range of the cluster's pods.
     pub pods: Cidrs,
     /// This node's part of that range.
@@ -136,10 +127,11 @@ struct Inner {
     sockets: Sockets<Socket>,
     /// Ports that this user may not open, with the ports that are open instead.
     moved: RwLock<HashMap<SocketAddr, SocketAddr>>,
-    offload: Mutex<Offload>,
-    /// Whether the kernel forwards the connections of Linux pods to all kinds of endpoints.
-    has_linux_pods: AtomicBool,
-    relays: Relays,
+    /// `None` while the kernel forwards nothing.
+    kernel: Mutex<Option<Kernel>>,
+    /// Notified when the kernel has refused a change of its table.
+    table_damaged: Notify,
+    shortage: Shortage,
     silent: SilentNodes,
     shares: Shares<PortName>,
     allowances: Allowances<PortName>,
@@ -194,9 +186,9 @@ impl Proxy {
             frontends: Mutex::default(),
             sockets,
             moved: RwLock::default(),
-            offload: Mutex::default(),
-            has_linux_pods: AtomicBool::new(config.mode == ProxyMode::Kernel),
-            relays: Relays::default(),
+            kernel: Mutex::default(),
+            table_damaged: Notify::new(),
+            shortage: Shortage::default(),
             silent: SilentNodes::default(),
             shares: Shares::new(config.descriptors.clone()),
             allowances: Allowances::new(config.memory.clone()),
@@ -250,12 +242,6 @@ impl Proxy {
         self.0.change(|table| table.set_zone(zone));
     }
 
-    /// This node can run Linux pods. Other nodes are spared the kernel's tracking of connections where possible.
-    pub fn expect_linux_pods(&self) {
-        self.0.has_linux_pods.store(true, Relaxed);
-        self.0.offload_all();
-    }
-
     /// The endpoint to which a pod of this node connects directly instead of `to`. `None` if `to` is no
     /// service, or if no packets reach the endpoint: then the proxy forwards the connection, at the address from
     /// [`Proxy::local_address`]. An external IP that is not this machine's stands for the service's cluster address.
@@ -277,8 +263,11 @@ impl Proxy {
         let port = table.find(&frontend)?;
         let allowed = |to: &Endpoint| self.0.config.policies.may_pass(client, to, Protocol::Tcp);
         let first = port.choose(Via::Cluster, client, Instant::now()).find(allowed)?;
-        let is_reached =
-            self.0.is_own_pod(&first) || (self.0.is_routed(&first) && self.0.may_show(client, &first));
+        let is_reached = match self.0.place(port, &first) {
+            Some(Place::OwnPod | Place::Machine | Place::Outside) => true,
+            Some(Place::RoutedPod) => self.0.may_show(client, &first),
+            None => false,
+        };
         if is_reached && first.address.is_ipv4() == to.is_ipv4() {
             return Some(first.address);
         }
@@ -378,7 +367,6 @@ impl Proxy {
             let mut policies = inner.config.policies.changes();
             let mut again = tokio::time::interval(RETRY_INTERVAL);
             again.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            let mut firewall = tokio::time::interval(FIREWALL_CHECK);
             // Until then, clients wait in the sockets' queues.
             shutdown.run_until_cancelled(inner.config.policies.known()).await;
             inner.watch_endpoints_for_policies();
@@ -390,14 +378,13 @@ impl Proxy {
                     () = shutdown.cancelled() => break,
                     Ok(()) = addresses.changed() => inner.address_changed(),
                     Ok(()) = announced.changed() => inner.address_changed(),
-                    Ok(()) = routed.changed() => inner.offload_all(),
+                    Ok(()) = routed.changed() => inner.update_all_targets(),
                     _ = failed_frontends.changed() => {}
                     Ok(()) = policies.changed() => {
                         inner.watch_endpoints_for_policies();
                         inner.policies_changed();
                     }
                     _ = again.tick(), if has_trouble => inner.retry_failed(),
-                    _ = firewall.tick() => inner.offload.lock().check_firewall(),
                     () = inner.flows.next_end() => inner.end_flows(|flow| flow.is_expired()),
                 }
             }
@@ -413,16 +400,18 @@ impl Inner {
         endpoint.locality == Locality::Here && self.config.own_pods.contains(endpoint.address.ip())
     }
 
-    /// Whether an endpoint is a pod of another node that packets reach.
-    fn is_routed(&self, endpoint: &Endpoint) -> bool {
-        let Locality::Node(node) = &endpoint.locality else { return false };
-        self.config.routed.borrow().get(&**node).is_some_and(|range| range.contains(endpoint.address.ip()))
-    }
-
     /// Whether the node of an endpoint accepts a connection that the policies allow, if it sees the client's address.
     fn may_show(&self, client: IpAddr, endpoint: &Endpoint) -> bool {
         self.config.own_pods.contains(client)
             && self.config.policies.is_recognised(client, endpoint.address.ip())
+    }
+
+    /// The client, if the endpoint's node can show it to the endpoint. Another machine can send from a pod's address only if
+    /// that is a loopback address.
+    fn client_over_stream(&self, client: IpAddr, endpoint: &Endpoint) -> Option<IpAddr> {
+        let is_shown =
+            client.is_loopback() && endpoint.address.ip().is_loopback() && self.may_show(client, endpoint);
+        is_shown.then_some(client)
     }
 
     /// By which way a client has reached a frontend.
@@ -485,15 +474,12 @@ impl Inner {
         for frontend in &changes.opened {
             self.open_frontend(&mut frontends, frontend);
         }
-        self.offload(&frontends, changes.closed.iter().chain(&changes.opened).chain(&changes.altered));
+        self.update_kernel(&frontends, changes.closed.iter().chain(&changes.opened).chain(&changes.altered));
         drop(frontends);
         for (name, frontend) in &changes.refused {
             let text = format!("another service uses {frontend} already");
             tracing::warn!(service = %name, "{text}");
             (self.config.report)(name, "PortUnavailable", text);
-        }
-        for address in &changes.gone {
-            self.relays.end(*address);
         }
         if !(changes.altered.is_empty() && changes.closed.is_empty()) {
             self.end_flows(|flow| !self.still_answers(flow));
@@ -502,13 +488,12 @@ impl Inner {
 
     fn policies_changed(&self) {
         self.end_flows(|flow| !self.still_answers(flow));
-        let frontends = self.frontends.lock();
-        self.offload(&frontends, frontends.external());
+        self.update_all_targets();
     }
 
-    fn offload_all(&self) {
+    fn update_all_targets(&self) {
         let frontends = self.frontends.lock();
-        self.offload(&frontends, frontends.all());
+        self.update_kernel(&frontends, frontends.all());
     }
 
     fn close(&self) {
@@ -517,8 +502,7 @@ impl Inner {
         for token in frontends.clear() {
             self.sockets.remove(token);
         }
-        *self.offload.lock() = Offload::Off;
-        self.relays.end_all();
+        self.release_kernel();
         self.end_flows(|_| true);
         self.threads.stop();
     }

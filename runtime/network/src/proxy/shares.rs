@@ -36,8 +36,9 @@ impl Inner {
         lease
     }
 
-    /// Reports, at most once a minute, that a service has used up its share of a resource.
+    /// A service has used up its share of a resource. Users are told at most once a minute.
     pub(super) fn report_cap(&self, service: &PortName, resource: &str) {
+        self.shortage.report();
         if self.shares.get(service).is_report_due() {
             let message = format!(
                 "new clients are refused on node {}: the service has used up its share of {resource}",

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::net::sockopt;
-use socket2::{Domain, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Socket, Type};
 use tokio::runtime::Handle;
 
 use crate::system::{self, Poller};
@@ -74,19 +74,12 @@ impl<T: AsFd + Send + Sync + 'static> Sockets<T> {
     }
 }
 
-/// After this time without data TCP checks whether the client is still there.
-const KEEP_ALIVE: Duration = Duration::from_mins(1);
-/// A connection is closed if the client acknowledges no data for so long.
-const USER_TIMEOUT: Duration = Duration::from_mins(2);
-
 /// Opens a non-blocking socket for connections.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket(address, Type::STREAM)?;
     // Connections of an earlier listener may still exist.
     socket.set_reuse_address(true)?;
-    // Accepted connections inherit these options. The first two close connections to vanished clients.
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE))?;
-    system::set_user_timeout(&socket, USER_TIMEOUT)?;
+    // Accepted connections inherit these options.
     socket.set_tcp_nodelay(true)?;
     sampan_http::buffers::socket::limit_clients(&socket);
     socket.bind(&address.into())?;

@@ -61,7 +61,7 @@ impl RemotePods for Elsewhere {
         self.connect("api", ([0, 0, 0, 0], 0).into()).await
     }
 
-    async fn datagrams(&self, _: &str, to: SocketAddr) -> std::io::Result<BoxedDatagrams> {
+    async fn datagrams(&self, _: &str, to: SocketAddr, _: Option<IpAddr>) -> std::io::Result<BoxedDatagrams> {
         let socket = UdpSocket::bind("127.0.0.1:0").await?;
         socket.connect(to).await?;
         Ok(Box::new(Socket(socket)))
@@ -110,7 +110,6 @@ async fn start_before_policies() -> Harness {
         memory: sampan_http::buffers::Pools::of(sampan_resources::Consumer::Traffic),
         node: "here".into(),
         slices: Slices::new("here"),
-        mode: crate::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),
         own_pods: "127.42.0.0/24".parse().unwrap(),
         services: ServiceRange::set_up("127.43.0.0/16".parse().unwrap(), &crate::SetUp::Routed),
@@ -353,7 +352,7 @@ async fn the_api_is_reached_by_the_way_that_the_node_has() {
 }
 
 #[tokio::test]
-async fn a_connection_ends_when_its_endpoint_is_gone_and_not_when_it_takes_no_more() {
+async fn a_connection_outlasts_changes_of_the_endpoints() {
     let harness = start().await;
     let first = pod("127.42.0.2:0").await;
     let second = pod(&format!("127.42.0.3:{}", first.port())).await;
@@ -362,12 +361,12 @@ async fn a_connection_ends_when_its_endpoint_is_gone_and_not_when_it_takes_no_mo
     let mut client = TcpStream::connect("127.43.1.4:4004").await.unwrap();
     let mut heard = vec![0; first.to_string().len() + 1];
     client.read_exact(&mut heard).await.unwrap();
-    harness.endpoints("TCP", &[&first.to_string(), &second.to_string()]);
-    client.write_all(b"x").await.unwrap();
-    assert_eq!(client.read(&mut heard).await.unwrap(), 1);
-    harness.endpoints("TCP", &[&second.to_string()]);
-    let ended = tokio::time::timeout(Duration::from_mins(1), client.read(&mut heard)).await.unwrap();
-    assert_eq!(ended.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    let second = second.to_string();
+    for endpoints in [&[second.as_str()][..], &[]] {
+        harness.endpoints("TCP", endpoints);
+        client.write_all(b"x").await.unwrap();
+        assert_eq!(client.read(&mut heard).await.unwrap(), 1);
+    }
 }
 
 #[tokio::test]

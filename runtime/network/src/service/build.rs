@@ -125,7 +125,6 @@ impl ServiceInputs<'_> {
             inside: by(options.is_local_inside),
             outside: by(options.is_local_outside),
             all,
-            is_local: options.is_local_outside,
             clients: options.clients.clone(),
             affinity: options.affinity,
             turns,

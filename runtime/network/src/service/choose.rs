@@ -40,8 +40,6 @@ pub struct ServicePort {
     pub(super) from_zero: bool,
     /// Whether the node has yet to fetch the endpoints; clients' connections are held until then.
     pub(crate) is_unfetched: bool,
-    /// Whether `externalTrafficPolicy` is `Local`.
-    pub(super) is_local: bool,
     /// All endpoints that accept connections.
     pub(super) all: Arc<[Endpoint]>,
     /// The endpoints for clients of the cluster address.
@@ -99,7 +97,6 @@ impl ServicePort {
             speaks_http2: false,
             from_zero: false,
             is_unfetched: false,
-            is_local: false,
             inside: Arc::clone(&all),
             outside: Arc::clone(&all),
             all,
@@ -153,13 +150,12 @@ impl ServicePort {
 
     /// Whether a client from outside may connect to a frontend.
     pub fn admits(&self, at: FrontendKind, client: IpAddr) -> bool {
-        let Some(ranges) = &self.clients else { return true };
-        match at {
-            FrontendKind::Balancer(_) | FrontendKind::External(_) => {
-                ranges.iter().any(|range| range.contains(&client))
-            }
-            FrontendKind::Cluster(_) | FrontendKind::Node(_) | FrontendKind::Health(_) => true,
-        }
+        self.admits_all(at) || self.clients.iter().flatten().any(|range| range.contains(&client))
+    }
+
+    /// Whether every client from outside may connect to a frontend.
+    pub(crate) fn admits_all(&self, at: FrontendKind) -> bool {
+        self.clients.is_none() || !matches!(at, FrontendKind::Balancer(_) | FrontendKind::External(_))
     }
 
     /// The client connects again by another way after this choice: the turn must count only once.
@@ -176,23 +172,6 @@ impl ServicePort {
             Via::Outside => &self.outside,
             Via::Shortcut => &self.all,
         }
-    }
-
-    /// The endpoints of a frontend, if any of them will do for any client; for frontends outside the cluster only if the
-    /// endpoints must see their clients' addresses.
-    pub(crate) fn for_any_client(&self, at: FrontendKind) -> Option<&[Endpoint]> {
-        let endpoints = match at {
-            FrontendKind::Cluster(_) => &self.inside,
-            FrontendKind::Node(_) if self.is_local => &self.outside,
-            FrontendKind::Balancer(_) | FrontendKind::External(_)
-                if self.is_local && self.clients.is_none() =>
-            {
-                &self.outside
-            }
-            _ => return None,
-        };
-        let is_only_one = matches!(**endpoints, [_]);
-        (self.affinity.is_none() || is_only_one).then_some(endpoints)
     }
 
     /// The endpoint with this address, if it accepts connections now.

@@ -23,9 +23,10 @@ impl SharedEndpoints {
 
     /// Keeps them up to date with the Services of `informers`, and with `slices`.
     pub fn follow(&self, node: &str, slices: &Slices, informers: &mut SharedInformers) {
-        let (services, current) = (informers.reader::<CachedService>(), slices.clone());
+        let (services, current) = (informers.reader::<CachedService>(), slices.downgrade());
         let (shared, node) = (self.clone(), node.to_owned());
         let update = Arc::new(move |key: ObjectKey| {
+            let Some(current) = current() else { return };
             // The lock comes first, so that the two handlers cannot store an older state last.
             let mut shared = shared.0.write();
             if services.get(&key).is_some_and(|service| service.options().is_shared) {

@@ -2,13 +2,14 @@
 //! nodes say about each Service, and the result of [`merge`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use sampan_client::{Change, ObjectKey};
 
-use super::CachedSlice;
 use super::merge::{Neighbours, StatedSlices, merge};
+use super::{CachedEndpoint, CachedSlice};
 
 /// Gets a Service and all its slices.
 type Handler = Box<dyn Fn(&ObjectKey, &[Arc<CachedSlice>]) + Send>;
@@ -53,6 +54,12 @@ impl std::fmt::Debug for Slices {
 }
 
 impl Slices {
+    /// A way for one of its own handlers to get it. A clone would keep it for ever.
+    pub(super) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
+        let inner = Arc::downgrade(&self.0);
+        move || inner.upgrade().map(Self)
+    }
+
     /// No slices yet, for this node.
     pub fn new(node: &str) -> Self {
         Self(Arc::new(Inner { node: node.to_owned(), state: RwLock::default(), handlers: Mutex::default() }))
@@ -69,6 +76,23 @@ impl Slices {
         let from_first = state.services.range(ObjectKey::new(namespace, "")..);
         let entries = from_first.take_while(|(service, _)| service.namespace == namespace);
         entries.flat_map(|(_, entry)| &entry.merged).cloned().collect()
+    }
+
+    /// Whether a Service has an endpoint with this address on this node, ready or not. A loopback address never counts:
+    /// what listens there relies on having no clients from other machines.
+    pub fn has_own_endpoint(&self, address: SocketAddr) -> bool {
+        if address.ip().to_canonical().is_loopback() {
+            return false;
+        }
+        let is_here = |endpoint: &CachedEndpoint| {
+            endpoint.node_name.as_deref() == Some(&self.0.node)
+                && endpoint.addresses.first() == Some(&address.ip())
+        };
+        let has_it = |slice: &CachedSlice| {
+            slice.ports.iter().any(|port| port.number == address.port())
+                && slice.endpoints.iter().any(is_here)
+        };
+        !self.list_where(&has_it).is_empty()
     }
 
     /// The slices for which `wanted` returns true.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry as Slot;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use sampan_client::ObjectKey;
@@ -22,8 +22,6 @@ pub struct Changes {
     pub altered: Vec<Frontend>,
     /// Frontends that belong to another service already: these ports are not served there.
     pub refused: Vec<(PortName, Frontend)>,
-    /// Addresses that are in no slice any more: their pods were deleted.
-    pub gone: Vec<IpAddr>,
 }
 
 impl Changes {
@@ -46,8 +44,6 @@ pub struct ServiceTable {
     frontends: HashMap<Frontend, Arc<ServicePort>>,
     /// The ports whose frontend belongs to another service.
     refused: Vec<(Frontend, Arc<ServicePort>)>,
-    /// The number of slices that contain each address.
-    addresses: HashMap<IpAddr, usize>,
 }
 
 #[derive(Debug, Default)]
@@ -68,7 +64,7 @@ impl ServiceTable {
 
     /// Whether it has no services.
     pub fn is_empty(&self) -> bool {
-        self.services.is_empty() && self.refused.is_empty() && self.addresses.is_empty()
+        self.services.is_empty() && self.refused.is_empty()
     }
 
     /// The port that is served at a frontend.
@@ -164,33 +160,8 @@ impl ServiceTable {
 
     /// Replaces all endpoint slices of a service.
     pub fn set_slices(&mut self, service: &ObjectKey, slices: &[Arc<CachedSlice>]) -> Changes {
-        // The new ones are counted first, so that an address which only moves to another slice is not gone.
-        for slice in slices {
-            self.count(slice, true);
-        }
-        let entry = self.services.entry(service.clone()).or_default();
-        let old = std::mem::replace(&mut entry.slices, slices.to_vec());
-        let gone = old.iter().flat_map(|slice| self.count(slice, false)).collect();
-        Changes { gone, ..self.rebuild(service) }
-    }
-
-    /// Adds or removes a slice's addresses in the count; returns those that are in no slice any more.
-    fn count(&mut self, slice: &CachedSlice, comes: bool) -> Vec<IpAddr> {
-        let mut gone = Vec::new();
-        let addresses = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
-        for &address in addresses {
-            match self.addresses.entry(address) {
-                Slot::Occupied(mut held) if comes => *held.get_mut() += 1,
-                Slot::Occupied(mut held) if *held.get() > 1 => *held.get_mut() -= 1,
-                Slot::Occupied(held) => {
-                    held.remove();
-                    gone.push(address);
-                }
-                Slot::Vacant(free) if comes => drop(free.insert(1)),
-                Slot::Vacant(_) => {}
-            }
-        }
-        gone
+        self.services.entry(service.clone()).or_default().slices = slices.to_vec();
+        self.rebuild(service)
     }
 
     /// Rebuilds the entry of one service.
@@ -250,7 +221,6 @@ impl ServiceTable {
                         || before.inside != port.inside
                         || before.outside != port.outside
                         || before.clients != port.clients
-                        || before.is_local != port.is_local
                         || before.affinity != port.affinity
                     {
                         changes.altered.push(frontend);
@@ -273,5 +243,4 @@ fn merge(into: &mut Changes, more: Changes) {
     into.closed.extend(more.closed);
     into.altered.extend(more.altered);
     into.refused.extend(more.refused);
-    into.gone.extend(more.gone);
 }

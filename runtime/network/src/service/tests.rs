@@ -121,10 +121,9 @@ fn a_front_opens_with_its_first_endpoint_and_closes_with_its_last() {
     assert!(same.is_empty(), "{same:?}");
     let closed = slice(&mut table, "web", &[("10.42.0.2", "a", "")]);
     assert_eq!(closed.closed, [frontend(CLUSTER)]);
-    assert_eq!(closed.gone, ["10.42.0.1".parse::<IpAddr>().unwrap()]);
     slice(&mut table, "web", &[("10.42.0.2", "a", "rs")]);
     assert_eq!(table.remove_service(&key("web")).closed, [frontend(CLUSTER)]);
-    assert_eq!(remove_slice(&mut table, "web").gone, ["10.42.0.2".parse::<IpAddr>().unwrap()]);
+    assert!(remove_slice(&mut table, "web").is_empty());
     assert!(table.is_empty(), "{table:?}");
 }
 
@@ -134,7 +133,7 @@ fn a_slice_may_come_before_its_service_and_an_address_may_be_in_several() {
     assert!(slice(&mut table, "web", &[("10.42.0.1", "a", "rs")]).is_empty());
     slice(&mut table, "other", &[("10.42.0.1", "a", "rs")]);
     assert_eq!(service(&mut table, "web", json!({})).opened, [frontend(CLUSTER)]);
-    assert!(remove_slice(&mut table, "other").gone.is_empty());
+    assert!(remove_slice(&mut table, "other").is_empty());
 }
 
 #[test]

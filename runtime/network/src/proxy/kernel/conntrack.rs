@@ -12,30 +12,36 @@ use crate::service::Protocol;
 // Numbers of <linux/netfilter/nfnetlink_conntrack.h>.
 const GET: u16 = (1 << 8) | 1;
 const DELETE: u16 = (1 << 8) | 2;
+const ALL_FAMILIES: u8 = 0;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 // Within a tuple, each field of the destination follows that of the source.
 const SOURCE: u16 = 0;
 const DESTINATION: u16 = 1;
 
-/// Removes the flows to `listen_address` that lead to none of these endpoints.
-pub(super) fn forget_others(listen_address: SocketAddr, endpoints: &[SocketAddr]) -> io::Result<()> {
-    let (socket, family) = (netfilter::open()?, Family::of(listen_address.ip()).number());
-    let send = |kind, flags, body| {
-        netfilter::exchange(
-            &socket,
-            &Message { kind, flags: REQUEST | flags, family, about: 0, body }.encode(0),
-        )
+/// Removes the flows for which `is_stale` returns true. It gets the address that the client uses, and the one that replies.
+pub(super) fn forget(is_stale: impl Fn(SocketAddr, SocketAddr) -> bool) -> io::Result<()> {
+    let socket = netfilter::open()?;
+    let request = |kind, flags, family, body| {
+        Message { kind, flags: REQUEST | flags, family, about: 0, body }.encode(0)
     };
-    for (_, flow) in netfilter::messages(&send(GET, DUMP, Vec::new())?) {
-        let [original, reply] = [ORIGINAL, REPLY].map(|kind| find(flow.get(4..)?, kind));
-        if let Some((original, reply)) = original.zip(reply)
-            && end(original, DESTINATION) == Some(listen_address)
-            && end(reply, SOURCE).is_some_and(|endpoint| !endpoints.contains(&endpoint))
-        {
-            // The flow may have expired since.
-            drop(send(DELETE, ACK, nested(ORIGINAL, &[original.to_vec()])));
+    // The whole list may have tens of megabytes, so only the stale flows of each part are kept.
+    let mut deletions = Vec::new();
+    netfilter::exchange_in_parts(&socket, &request(GET, DUMP, ALL_FAMILIES, Vec::new()), |part| {
+        for (_, flow) in netfilter::messages(part) {
+            let [original, reply] = [ORIGINAL, REPLY].map(|kind| find(flow.get(4..)?, kind));
+            if let Some((original, reply)) = original.zip(reply)
+                && let Some((address, endpoint)) = end(original, DESTINATION).zip(end(reply, SOURCE))
+                && is_stale(address, endpoint)
+            {
+                let family = Family::of(address.ip()).number();
+                deletions.push(request(DELETE, ACK, family, nested(ORIGINAL, &[original.to_vec()])));
+            }
         }
+    })?;
+    for deletion in deletions {
+        // The flow may have expired since.
+        drop(netfilter::exchange(&socket, &deletion));
     }
     Ok(())
 }
