@@ -56,7 +56,8 @@ impl TunnelServer {
             | StreamRequest::Udp { node, .. }
             | StreamRequest::Kubelet { node }
             | StreamRequest::Packets { node, .. }
-            | StreamRequest::TcpFrom { node, .. } => {
+            | StreamRequest::TcpFrom { node, .. }
+            | StreamRequest::UdpFrom { node, .. } => {
                 let (ask, peer) = (&ask, from.peer());
                 let forward = |stream| async move {
                     match self.shared.local.get().filter(|own| own.name() == node) {

@@ -31,7 +31,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The request with which a stream begins. Variants and fields are only ever appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamRequest {
-    /// Checks whether the peer supports these streams. An older peer refuses the stream.
+    /// A node of version 0.7 asks this before it opens its connection for pod traffic.
     Known,
     /// A node marks a new connection as its connection for pod traffic.
     Line,
@@ -79,6 +79,17 @@ pub enum StreamRequest {
         /// The client's address, from its node's range of pod addresses.
         client: IpAddr,
     },
+    /// The same for datagrams.
+    UdpFrom {
+        /// The pod's node.
+        node: String,
+        /// The pod's address and port.
+        to: SocketAddr,
+        /// The client's node.
+        from: String,
+        /// The client's address, from its node's range of pod addresses.
+        client: IpAddr,
+    },
 }
 
 impl StreamRequest {
@@ -90,7 +101,8 @@ impl StreamRequest {
             | Self::Udp { node, .. }
             | Self::Kubelet { node }
             | Self::Packets { node, .. }
-            | Self::TcpFrom { node, .. } => Some(node),
+            | Self::TcpFrom { node, .. }
+            | Self::UdpFrom { node, .. } => Some(node),
         }
     }
 
@@ -98,7 +110,9 @@ impl StreamRequest {
     /// receiver must check that this is the node's own name.
     pub fn from(&self) -> Option<&str> {
         match self {
-            Self::Packets { from, .. } | Self::TcpFrom { from, .. } => Some(from),
+            Self::Packets { from, .. } | Self::TcpFrom { from, .. } | Self::UdpFrom { from, .. } => {
+                Some(from)
+            }
             _ => None,
         }
     }
@@ -301,7 +315,8 @@ impl StreamMemory {
         let allowance = DESTINATIONS.get(&match request {
             StreamRequest::Tcp { to, .. }
             | StreamRequest::TcpFrom { to, .. }
-            | StreamRequest::Udp { to, .. } => Some(*to),
+            | StreamRequest::Udp { to, .. }
+            | StreamRequest::UdpFrom { to, .. } => Some(*to),
             _ => None,
         });
         let idle = allowance.connections().take(IDLE_CONNECTION).ok_or_else(|| {

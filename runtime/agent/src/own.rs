@@ -4,7 +4,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -23,6 +23,7 @@ use crate::offline::{NodeApi, OwnServer};
 use crate::quorum_check;
 use crate::stand_in::StandIn;
 use sampan_util::backoff::Backoff;
+use sampan_util::late::Late;
 
 /// The first pause after the server was found to have no quorum;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -45,7 +46,7 @@ pub struct OwnNode {
 #[derive(Clone)]
 struct Service {
     node: String,
-    api: Arc<OnceLock<LocalService>>,
+    api: Late<LocalService>,
     state: watch::Sender<LinkState>,
     doubt: Arc<Notify>,
 }
@@ -71,17 +72,13 @@ impl OwnNode {
         let mirror = Mirror::open(MirrorConfig { directory, node: node.to_owned(), limit })?;
         let service = Service {
             node: node.to_owned(),
-            api: Arc::default(),
+            api: Late::default(),
             state: watch::Sender::default(),
             doubt: Arc::default(),
         };
         let link = (service.state.subscribe(), Arc::clone(&service.doubt));
-        let api = NodeApi::over(
-            Box::new(OwnServer(Arc::clone(&service.api))),
-            link,
-            Arc::clone(&mirror),
-            first_wait,
-        );
+        let api =
+            NodeApi::over(Box::new(OwnServer(service.api.clone())), link, Arc::clone(&mirror), first_wait);
         let shutdown = CancellationToken::new();
         let companions = companions(api.client(), Arc::clone(&mirror), service.state.subscribe());
         let stand_in = StandIn::new(api.clone(), Arc::clone(&mirror));
@@ -100,7 +97,7 @@ impl OwnNode {
 
     /// The server's API is ready, and the server has a quorum. A second API is ignored.
     pub fn attach(&self, api: LocalService) {
-        if self.service.api.set(api).is_ok() {
+        if self.service.api.set(api) {
             self.service.has_quorum();
         }
     }
@@ -142,7 +139,7 @@ impl Service {
             self.doubt.notified().await;
             let Some(api) = self.api.get() else { continue };
             let mut backoff = Backoff::new(RETRY_PAUSE, MAX_RETRY_PAUSE);
-            while !quorum_check::has_local_quorum(api.clone()).await {
+            while !quorum_check::has_local_quorum((*api).clone()).await {
                 self.is_silent();
                 tokio::time::sleep(backoff.next_delay()).await;
             }

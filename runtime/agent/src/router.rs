@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -21,6 +21,7 @@ use sampan_pki::Pki;
 use sampan_transport::{Connection, Endpoint, Purpose, Role, Stream, Traffic};
 use sampan_tunnel::LocalNode;
 use sampan_tunnel::content::Upstream;
+use sampan_util::late::Late;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -39,7 +40,7 @@ use crate::serving::ServingCertificate;
 pub struct NodeRouter {
     pub(crate) own: OwnPods,
     machines: Machines,
-    upstream: Arc<OnceLock<Upstream>>,
+    upstream: Late<Upstream>,
     direct: Direct,
     neighbours: Neighbours,
     pub(crate) lease: LeaseRenewal,
@@ -87,11 +88,11 @@ impl NodeRouter {
 
     /// Sets the servers from which this node gets images and code. Later calls have no effect.
     pub fn set_upstream(&self, upstream: Upstream) {
-        drop(self.upstream.set(upstream));
+        self.upstream.set(upstream);
     }
 
     /// The servers from which this node gets images and code, once they are set.
-    pub fn upstream(&self) -> Option<&Upstream> {
+    pub fn upstream(&self) -> Option<Arc<Upstream>> {
         self.upstream.get()
     }
 
@@ -168,7 +169,7 @@ impl NodeRouter {
                 packets.retry(node);
             }
         };
-        let agent = match (self.machines.endpoint(), self.upstream()) {
+        let agent = match (self.machines.endpoint(), self.upstream().as_deref()) {
             (Some(endpoint), Some(Upstream::Server(server))) => Some((endpoint.clone(), server.clone())),
             _ => None,
         };
@@ -212,6 +213,11 @@ impl NodeRouter {
         self.machines.set_route(elsewhere);
     }
 
+    /// Whether another node knows this one's pods. If not, its policies would refuse them, and this node has checked them.
+    fn shows_pods_to(&self, node: &str) -> bool {
+        self.own.packets().is_none_or(|packets| packets.overlay().shows_pods_to(node))
+    }
+
     /// Opens a stream to a pod of another node.
     async fn open(&self, ask: &StreamRequest) -> io::Result<Stream> {
         if ask.node() == Some(self.node()) {
@@ -225,7 +231,8 @@ impl NodeRouter {
             (
                 StreamRequest::Tcp { node, .. }
                 | StreamRequest::TcpFrom { node, .. }
-                | StreamRequest::Udp { node, .. },
+                | StreamRequest::Udp { node, .. }
+                | StreamRequest::UdpFrom { node, .. },
                 Some(_),
             ) if !route.clone().is_direct(node) => {
                 self.direct.open(&self.machines, node, ask, route.open(ask)).await?
@@ -266,8 +273,7 @@ impl RemotePods for NodeRouter {
     }
 
     async fn connect_from(&self, node: &str, to: SocketAddr, client: IpAddr) -> io::Result<BoxedStream> {
-        // That node's policies would refuse a client that it does not know; this node has checked them.
-        if self.own.packets().is_some_and(|packets| !packets.overlay().shows_pods_to(node)) {
+        if !self.shows_pods_to(node) {
             return RemotePods::connect(self, node, to).await;
         }
         let (node, from) = (node.to_owned(), self.node().to_owned());
@@ -278,7 +284,22 @@ impl RemotePods for NodeRouter {
         Ok(Box::new(self.open(&StreamRequest::Server).await?))
     }
 
-    async fn datagrams(&self, node: &str, to: SocketAddr) -> io::Result<BoxedDatagrams> {
+    async fn datagrams(
+        &self,
+        node: &str,
+        to: SocketAddr,
+        client: Option<IpAddr>,
+    ) -> io::Result<BoxedDatagrams> {
+        if let Some(client) = client
+            && self.shows_pods_to(node)
+        {
+            let request =
+                StreamRequest::UdpFrom { node: node.to_owned(), to, from: self.node().to_owned(), client };
+            // That node may not know this one's range yet, or a machine on the route may have the previous release.
+            if let Ok(stream) = self.open(&request).await {
+                return Ok(Box::new(OverStream::new(stream)));
+            }
+        }
         let stream = self.open(&StreamRequest::Udp { node: node.to_owned(), to }).await?;
         Ok(Box::new(OverStream::new(stream)))
     }

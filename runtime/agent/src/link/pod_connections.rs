@@ -74,8 +74,6 @@ impl PodConnections {
         if let Some(line) = made.get(&key) {
             return Ok(line.clone());
         }
-        // A server of an older release would treat the new connection as the node's main one.
-        pods::ask(main, &StreamRequest::Known).await?;
         let line = self.0.endpoint.connect(&self.target(main)).await.map_err(|error| {
             StreamError::new(
                 Kind::Unreachable,

@@ -1,12 +1,15 @@
 //! The pod's end: a node connects to its own pod for a client on another node. It allows only
-//! addresses of its present pods, and to nodes of other sites only the endpoints of shared Services.
+//! the addresses of its present pods and endpoints, and to nodes of other sites only the endpoints of shared Services.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use sampan_apiserver::http1;
+use sampan_http::buffers::datagrams::machine_source;
+use sampan_http::buffers::relayed::Relayed;
 use sampan_http::buffers::socket;
 use sampan_network::service::Protocol;
+use sampan_resources::ports::{self, Transport};
 use sampan_transport::{Connection, PeerIdentity, Purpose, Role, Stream};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -43,7 +46,7 @@ pub(crate) async fn serve(stream: Stream, ask: &StreamRequest, node: &OwnPods) {
 fn check_site(node: &OwnPods, sender: &str, ask: &StreamRequest) -> Result<(), StreamError> {
     let (protocol, to) = match ask {
         StreamRequest::Tcp { to, .. } | StreamRequest::TcpFrom { to, .. } => (Protocol::Tcp, *to),
-        StreamRequest::Udp { to, .. } => (Protocol::Udp, *to),
+        StreamRequest::Udp { to, .. } | StreamRequest::UdpFrom { to, .. } => (Protocol::Udp, *to),
         _ => return Ok(()),
     };
     if node.packets().is_none_or(|packets| packets.overlay().accepts_stream(sender, protocol, to)) {
@@ -80,7 +83,7 @@ async fn deliver(mut stream: Stream, ask: &StreamRequest, node: &OwnPods) {
             }
             Err(fault) => super::finish(stream, Err(fault)).await,
         },
-        StreamRequest::Udp { node: name, to } => match udp(node, name, *to).await {
+        StreamRequest::Udp { .. } | StreamRequest::UdpFrom { .. } => match udp(node, ask).await {
             Ok(pod) => {
                 if super::confirm(&mut stream).await {
                     datagrams::serve(stream, pod).await;
@@ -104,61 +107,53 @@ async fn deliver(mut stream: Stream, ask: &StreamRequest, node: &OwnPods) {
     }
 }
 
-/// Copies between a stream and a pod. If the stream breaks, the pod's connection is reset, so that the pod does not
-/// see an orderly end.
-async fn copy_stream(mut stream: Stream, mut pod: TcpStream, memory: StreamMemory) {
-    if let Err(error) = memory.carry(&mut stream, &mut pod).await {
+async fn copy_stream(mut stream: Stream, pod: TcpStream, memory: StreamMemory) {
+    if let Err(error) = memory.carry(&mut stream, &mut Relayed::server(pod)).await {
         tracing::debug!(%error, "a connection to a pod broke");
-        drop(pod.set_zero_linger());
     }
 }
 
-fn check(node: &OwnPods, name: &str, to: SocketAddr) -> Result<(), StreamError> {
+/// Checks a request for a pod. Returns the pod's address, and the source if the client is a pod of another node: the loopback
+/// address that stands for the client's on this machine.
+fn resolve(node: &OwnPods, ask: &StreamRequest) -> Result<(SocketAddr, Option<SocketAddr>), StreamError> {
+    let (name, to, client) = match ask {
+        StreamRequest::Tcp { node, to } | StreamRequest::Udp { node, to } => (node, *to, None),
+        StreamRequest::TcpFrom { node, to, from, client }
+        | StreamRequest::UdpFrom { node, to, from, client } => (node, *to, Some((from, *client))),
+        _ => return Err(StreamError::new(Kind::Unsupported, "the request is not for a pod")),
+    };
     if name != node.node() {
         return Err(StreamError::new(Kind::NotHere, format!("this is node {:?}, not {name:?}", node.node())));
     }
     if !node.has_pod_at(to) {
         return Err(StreamError::new(Kind::Forbidden, format!("{to} is not a pod address of node {name:?}")));
     }
-    Ok(())
-}
-
-async fn tcp(node: &OwnPods, ask: &StreamRequest) -> Result<TcpStream, StreamError> {
-    let (name, to, client) = match ask {
-        StreamRequest::Tcp { node, to } => (node, *to, None),
-        StreamRequest::TcpFrom { node, to, from, client } => (node, *to, Some((from, *client))),
-        _ => return Err(StreamError::new(Kind::Unsupported, "the request is not for a TCP connection")),
-    };
-    check(node, name, to)?;
-    let late = || StreamError::new(Kind::TimedOut, format!("the pod at {to} does not respond"));
-    let pod = timeout(DIAL_TIMEOUT, dial(node, to, client)).await.map_err(|_| late())??;
-    pod.set_nodelay(true)?;
-    Ok(pod)
-}
-
-/// Connects to a pod. If the client is a pod of another node, the connection's source is the loopback address that
-/// stands for the client's address on this machine.
-async fn dial(
-    node: &OwnPods,
-    to: SocketAddr,
-    client: Option<(&String, IpAddr)>,
-) -> Result<TcpStream, StreamError> {
-    let Some((from, client)) = client else { return Ok(socket::connect(to).await?) };
+    let Some((from, client)) = client else { return Ok((to, None)) };
     let source = node.packets().and_then(|packets| packets.overlay().stand_in(from, client));
     let source = source.ok_or_else(|| {
         StreamError::new(Kind::Forbidden, format!("{client} is not a pod address of node {from:?}"))
     })?;
-    let socket = TcpSocket::new_v4()?;
-    socket::limit_backend(&socket);
-    socket.bind(SocketAddr::new(source.into(), 0))?;
-    Ok(socket.connect(to).await?)
+    Ok((to, Some(SocketAddr::new(source.into(), 0))))
 }
 
-async fn udp(node: &OwnPods, name: &str, to: SocketAddr) -> Result<UdpSocket, StreamError> {
-    check(node, name, to)?;
-    let any: SocketAddr = if to.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
-    let socket = UdpSocket::bind(any).await?;
-    socket.connect(to).await?;
+async fn tcp(node: &OwnPods, ask: &StreamRequest) -> Result<TcpStream, StreamError> {
+    let (to, source) = resolve(node, ask)?;
+    let late = || StreamError::new(Kind::TimedOut, format!("the pod at {to} does not respond"));
+    Ok(timeout(DIAL_TIMEOUT, dial(to, source)).await.map_err(|_| late())??)
+}
+
+async fn dial(to: SocketAddr, source: Option<SocketAddr>) -> std::io::Result<TcpStream> {
+    let Some(source) = source else { return socket::connect(to).await };
+    let socket = TcpSocket::new_v4()?;
+    socket::limit_backend(&socket);
+    socket.bind(source)?;
+    socket.connect(to).await
+}
+
+async fn udp(node: &OwnPods, ask: &StreamRequest) -> Result<UdpSocket, StreamError> {
+    let (to, source) = resolve(node, ask)?;
+    let socket = UdpSocket::bind(source.unwrap_or_else(|| machine_source(to.ip()))).await?;
+    socket.connect(ports::destination(Transport::Udp, to)?).await?;
     Ok(socket)
 }
 

@@ -91,7 +91,8 @@ impl Machines {
     }
 
     fn target(&self, node: &str) -> Option<Target> {
-        let overlay = self.own.packets()?.overlay();
+        let packets = self.own.packets()?;
+        let overlay = packets.overlay();
         let nodes = overlay.nodes();
         // The addresses of another site are those of its own network, where they may mean other machines than here.
         if overlay.is_at_another_site(node) {

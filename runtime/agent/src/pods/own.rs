@@ -3,12 +3,13 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use axum::Router;
 use http::{Request, Response};
 use sampan_apiserver::{Body, http1};
 use sampan_streaming::upgrade;
+use sampan_util::late::Late;
 use tower::ServiceExt;
 
 use crate::packets::Packets;
@@ -23,9 +24,9 @@ pub(crate) struct OwnPods(Arc<Parts>);
 #[derive(Default)]
 struct Parts {
     node: String,
-    kubelet: OnceLock<Router>,
-    is_pod: OnceLock<IsPod>,
-    packets: OnceLock<Packets>,
+    kubelet: Late<Router>,
+    is_pod: Late<IsPod>,
+    packets: Late<Packets>,
 }
 
 impl OwnPods {
@@ -39,18 +40,18 @@ impl OwnPods {
     }
 
     pub(crate) fn set_kubelet(&self, router: Router) {
-        drop(self.0.kubelet.set(router));
+        self.0.kubelet.set(router);
     }
 
     pub(crate) fn set_is_pod(&self, is_pod: IsPod) {
-        drop(self.0.is_pod.set(is_pod));
+        self.0.is_pod.set(is_pod);
     }
 
     pub(crate) fn set_packets(&self, packets: Packets) {
-        drop(self.0.packets.set(packets));
+        self.0.packets.set(packets);
     }
 
-    pub(crate) fn packets(&self) -> Option<&Packets> {
+    pub(crate) fn packets(&self) -> Option<Arc<Packets>> {
         self.0.packets.get()
     }
 
@@ -61,12 +62,11 @@ impl OwnPods {
 
     /// Passes a request to the kubelet; returns 503 if there is none yet.
     pub(crate) async fn answer(&self, request: Request<Body>) -> Response<Body> {
-        let Some(router) = self.0.kubelet.get() else {
+        let Some(router) = self.0.kubelet.get().map(Arc::unwrap_or_clone) else {
             let mut response = Response::new(Body::from("the node is still starting"));
             *response.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;
             return response;
         };
-        let router = router.clone();
         if upgrade::wanted(request.headers()).is_some() && !has_connection(&request) {
             return http1::through_a_pipe(request, router).await.unwrap_or_else(|error| {
                 let mut response = Response::new(Body::from(error.to_string()));

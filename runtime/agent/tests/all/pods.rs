@@ -207,7 +207,7 @@ async fn datagrams_arrive_complete_in_both_directions() {
             pod.send_to(&buffer[..length], from).await.unwrap();
         }
     });
-    let way = near.router.datagrams("far", address).await.unwrap();
+    let way = near.router.datagrams("far", address, None).await.unwrap();
     let mut buffer = vec![0; 65536];
     for length in [0, 1, 1400, 60_000] {
         let datagram = vec![7; length];
