@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use sampan_cri::{ContainerConfig, ContainerPort};
 use sampan_http::buffers::copy::{IDLE_CONNECTION, copy_bidirectional};
+use sampan_http::buffers::relayed::Relayed;
 use sampan_http::buffers::{Allowance, Pools, datagrams, socket};
 use sampan_resources::Consumer;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -218,16 +219,10 @@ async fn accept(
     }
 }
 
-async fn proxy_connection(
-    mut stream: TcpStream,
-    target: SocketAddr,
-    allowance: &Allowance,
-) -> io::Result<()> {
-    let mut pod = socket::connect(target).await?;
-    stream.set_nodelay(true)?;
-    pod.set_nodelay(true)?;
-    // Without a reset the kernel would keep the unsent data.
-    copy_bidirectional(&mut stream, &mut pod, allowance).await.inspect_err(|_| drop(stream.set_zero_linger()))
+async fn proxy_connection(stream: TcpStream, target: SocketAddr, allowance: &Allowance) -> io::Result<()> {
+    let mut client = Relayed::client(stream);
+    let mut pod = Relayed::server(socket::connect(target).await?);
+    copy_bidirectional(&mut client, &mut pod, allowance).await
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use sampan_http::server::{Protocol, Server, Service};
 use sampan_resources::Connection;
 use sampan_resources::ports::{self, Owner, Transport};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use wasmtime_wasi_http::WasiBody;
@@ -31,6 +32,9 @@ use crate::net::TcpBinding;
 
 /// How long a client may take to send the headers of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
+
+/// After how long a quiet client must show that it still exists. Linux then probes it for eleven minutes.
+const QUIET_BEFORE_PROBES: Duration = Duration::from_mins(10);
 
 /// How long a connection must have been idle before it is closed: it is then unlikely that a request is on its
 /// way. A request that comes earlier is answered, and the response tells the client to open a new connection.
@@ -160,29 +164,50 @@ impl Handler {
                 () = container.kill.cancelled() => break Some(Termination::Killed),
                 reason = container.account.killed() => break Some(Termination::OutOfMemory(reason)),
                 () = container.stop.cancelled() => break None,
-                accepted = listeners.accept() => match accepted {
-                    Ok((stream, remote, port)) => {
-                        let admitted = self.admit_or_wait(&mut last_admitted).await;
-                        self.connection(stream, remote, port, admitted);
-                    }
-                    Err(error) => {
-                        // Usually the process has no free descriptors; connections that close will free some.
-                        tracing::warn!(%error, "cannot accept connections");
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                    }
-                },
+                accepted = listeners.accept() => self.accepted(accepted, &mut last_admitted).await,
             }
         };
-        // The kernel would reset the connections in the backlog, whose clients may have sent a request already.
-        for (stream, remote, port) in listeners.close() {
-            self.connection(stream, remote, port, self.admit());
-        }
+        self.close(listeners);
         let ended = match early {
             Some(ended) => ended,
             None => self.drain().await,
         };
         self.gone.cancel();
         ended
+    }
+
+    /// Serves further listeners, until the container has to end.
+    pub(crate) async fn listen_also(self: Arc<Self>, listeners: Listeners) {
+        let mut last_admitted = std::time::Instant::now();
+        while let Some(accepted) = self.container.stop.run_until_cancelled(listeners.accept()).await {
+            self.accepted(accepted, &mut last_admitted).await;
+        }
+        self.close(listeners);
+    }
+
+    /// The kernel would reset the connections in the backlog, whose clients may have sent a request already.
+    fn close(self: &Arc<Self>, listeners: Listeners) {
+        for (stream, remote, port) in listeners.close() {
+            self.connection(stream, remote, port, self.admit());
+        }
+    }
+
+    async fn accepted(
+        self: &Arc<Self>,
+        accepted: io::Result<(TcpStream, SocketAddr, u16)>,
+        last_admitted: &mut std::time::Instant,
+    ) {
+        match accepted {
+            Ok((stream, remote, port)) => {
+                let admitted = self.admit_or_wait(last_admitted).await;
+                self.connection(stream, remote, port, admitted);
+            }
+            Err(error) => {
+                // Usually the process has no free descriptors; connections that close will free some.
+                tracing::warn!(%error, "cannot accept connections");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
     }
 
     /// Waits for the requests in progress; their connections close afterwards.
@@ -234,6 +259,9 @@ impl Handler {
             return;
         };
         let _ = stream.set_nodelay(true);
+        // A device that loses power during a quiet stream would keep its instance for ever.
+        let probes = TcpKeepalive::new().with_time(QUIET_BEFORE_PROBES);
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&probes);
         let handler = self.clone();
         let account = self.container.account.count_connection();
         self.connections.spawn(async move {

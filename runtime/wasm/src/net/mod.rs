@@ -11,11 +11,11 @@
 //!
 //! A pod that also has Linux containers does have a network namespace; see [`namespace`].
 
+mod descriptors;
 pub(crate) mod exchanges;
 mod loopback;
 mod names;
 mod namespace;
-mod no_delay;
 mod resolve;
 mod socket;
 #[cfg(test)]
@@ -142,12 +142,13 @@ pub(crate) struct PodNet {
     /// See [`PodConnectivity::loopback_stand_in`]; set at its first use.
     stand_in: OnceLock<Option<IpAddr>>,
     loopback_ports: view::LoopbackPorts,
+    named_peers: view::NamedPeers,
     tcp_bindings: loopback::TcpBindings,
     udp_senders: loopback::UdpSenders,
     /// The ports at which guests have listened. WASI's check of a client does not say at which one it has arrived.
     tcp_ports: view::ServedPorts,
     udp_ports: view::ServedPorts,
-    /// Whether a datagram socket has been bound to one of the pod's addresses.
+    /// Whether a datagram socket has been bound to one of the pod's addresses for good.
     sends_from_own_address: AtomicBool,
 }
 
@@ -168,6 +169,7 @@ impl PodNet {
             udp_flows: udp_flows::UdpFlows::default(),
             stand_in: OnceLock::new(),
             loopback_ports: view::LoopbackPorts::default(),
+            named_peers: view::NamedPeers::default(),
             tcp_bindings: loopback::TcpBindings::default(),
             udp_senders: loopback::UdpSenders::default(),
             tcp_ports: view::ServedPorts::default(),
@@ -234,11 +236,11 @@ impl PodNet {
         Some(SocketAddr::new(own, wanted.port()))
     }
 
-    /// The same for datagram sockets. A guest that binds to the wildcard address and port 0 is a client, perhaps of
-    /// a server outside the cluster: it gets the wildcard address.
+    /// The same for datagram sockets. A guest that binds to the wildcard address and port 0 is a client, perhaps of a
+    /// server outside the cluster. Its socket has the pod's address until it sends there ([`PodSocket::prepare_udp_send`]).
     #[must_use]
     pub(crate) fn datagram_bind_address(&self, wanted: SocketAddr) -> Option<SocketAddr> {
-        if is_any(wanted) {
+        if is_any(wanted) && self.own(wanted.ip()).is_none_or(ports::is_translated) {
             return Some(wanted);
         }
         self.bind_address(wanted)
@@ -281,10 +283,14 @@ impl PodNet {
             return hidden;
         }
         self.record_destination(named);
-        match transport {
-            Transport::Tcp => self.connection_target(named),
-            Transport::Udp => self.connect_address(named),
+        if transport == Transport::Tcp {
+            return self.connection_target(named);
         }
+        let target = self.connect_address(named);
+        if target != named {
+            self.named_peers.record(target, named);
+        }
+        target
     }
 
     /// The address for a socket that listens without a bind; `None`: the kernel chooses.
@@ -408,6 +414,11 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         socket.listen(BACKLOG)
     };
     bound().map_err(|error| io::Error::new(error.kind(), format!("listen on {address}: {error}")))
+}
+
+/// The wildcard address of the same family.
+fn wildcard(like: IpAddr) -> IpAddr {
+    if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
 
 /// Whether the address is the wildcard address with port 0.

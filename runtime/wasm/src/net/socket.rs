@@ -3,16 +3,18 @@
 //! wasmtime's check gets only an address and its use. But a socket keeps the check with which it was created, so each gets
 //! one of its own.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use sampan_resources::ports;
 use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::sockets::{SocketAddrUse, WasiSocketsCtx};
 
 use super::loopback::{ExpectedClient, SenderLease, TcpBinding};
-use super::{PodNet, Transport, is_localhost};
+use super::{PodNet, Transport, descriptors, is_any, is_localhost};
 
 /// A guest's socket in its pod's network. It lives until wasmtime has closed the socket, and the connections that it has
 /// accepted.
@@ -33,6 +35,8 @@ struct TcpState {
 struct UdpState {
     /// Whether the guest has bound it to the pod's loopback address.
     is_private: bool,
+    /// Whether the guest has left its address and port open, and it still has the pod's address.
+    is_movable: bool,
     /// Whether it is being connected. wasmtime then checks the peer as if that had sent a datagram.
     is_connecting: bool,
     /// Its address in the kernel.
@@ -67,7 +71,11 @@ impl PodSocket {
         match transport {
             Transport::Tcp => self.tcp.lock().binding = self.net.record_tcp_binding(named, bound),
             Transport::Udp => {
-                self.udp.lock().is_private = !self.net.host_network && is_localhost(named.ip());
+                let mut udp = self.udp.lock();
+                udp.is_private = !self.net.host_network && is_localhost(named.ip());
+                udp.is_movable =
+                    is_any(named) && !bound.ip().is_unspecified() && !ports::has_only_localhost();
+                drop(udp);
                 self.set_udp_address(Some(bound));
             }
         }
@@ -81,6 +89,25 @@ impl PodSocket {
     /// Returns the registration of a connection that has been established or has failed.
     pub(crate) fn finish_tcp_connect(&self) -> Option<ExpectedClient> {
         self.tcp.lock().connecting.take()
+    }
+
+    /// A UDP socket is about to send or connect to `remote`, which the guest has named `named`. If the guest has left its address open and `remote` cannot reply
+    /// to the pod's, the socket gets the wildcard address, with which the kernel chooses one of the machine's.
+    ///
+    /// # Errors
+    /// When the kernel refuses the change.
+    pub(crate) fn prepare_udp_send(&self, named: SocketAddr, remote: SocketAddr) -> io::Result<()> {
+        let mut udp = self.udp.lock();
+        let (Some(bound), true) = (udp.bound, udp.is_movable) else { return Ok(()) };
+        if self.net.is_own(remote.ip()) {
+            // As on Linux, the receiver sees the address that the sender has named.
+            self.net.record_bind(named.ip(), bound);
+        } else if self.net.source_address(remote).is_none() {
+            let moved = descriptors::move_to_wildcard(bound)?;
+            self.net.network.record_datagram_socket(moved.port());
+            *udp = UdpState { bound: Some(moved), ..UdpState::default() };
+        }
+        Ok(())
     }
 
     /// A UDP socket is about to be connected. [`PodSocket::set_udp_address`] must follow.

@@ -66,9 +66,9 @@ fn the_loopback_address_is_the_pod_itself() {
 }
 
 #[test]
-fn a_datagram_client_may_use_any_source_address() {
+fn a_datagram_client_begins_with_its_pods_address_if_there_is_one() {
     for (wanted, expected) in [
-        ("0.0.0.0:0", Some("0.0.0.0:0")),
+        ("0.0.0.0:0", Some("127.42.0.7:0")),
         ("0.0.0.0:53", Some("127.42.0.7:53")),
         ("127.0.0.1:0", Some("127.42.0.7:0")),
         ("[::]:0", Some("[::]:0")),
@@ -167,7 +167,8 @@ fn masquerading_begins_with_the_first_datagram_that_needs_it() {
     let sends =
         |to: &str| net.permits(address(to), SocketAddrUse::UdpSend) && network.masquerades.load(Relaxed);
     assert!(!sends("192.0.2.1:47808"));
-    net.record_bind(Ipv4Addr::UNSPECIFIED.into(), address("127.42.0.7:48808"), Transport::Udp);
+    let own = address("127.42.0.7:48808");
+    net.after_bind(address("0.0.0.0:48808"), own, own, Transport::Udp, &ports::Owner::default());
     assert!(!sends("127.42.0.9:47808") && sends("192.0.2.1:47808"));
 }
 

@@ -3,7 +3,7 @@
 //! A socket for a pod's loopback address has the pod's own address. So the pod remembers by which of the two names each port
 //! was last used, and a guest gets that name back.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,6 +34,28 @@ impl LoopbackPorts {
 
     fn contains(&self, port: u16) -> bool {
         self.0.lock().contains(&port)
+    }
+}
+
+/// What guests have named, by the address that this machine has in its place. A UDP client accepts a reply only from the
+/// address that it has sent to.
+#[derive(Default)]
+pub(super) struct NamedPeers(Mutex<HashMap<SocketAddr, SocketAddr>>);
+
+impl NamedPeers {
+    /// With more, all are forgotten. Each is recorded again with its next datagram.
+    const MAX_PEERS: usize = 1024;
+
+    pub(super) fn record(&self, actual: SocketAddr, named: SocketAddr) {
+        let mut peers = self.0.lock();
+        if peers.len() >= Self::MAX_PEERS {
+            peers.clear();
+        }
+        peers.insert(actual, named);
+    }
+
+    fn named(&self, actual: SocketAddr) -> SocketAddr {
+        self.0.lock().get(&actual).copied().unwrap_or(actual)
     }
 }
 
@@ -93,13 +115,16 @@ impl PodNet {
         owner: &ports::Owner,
     ) {
         if transport == Transport::Tcp {
-            super::no_delay::set(bound.port());
+            super::descriptors::set_no_delay(bound.port());
         }
         if transport == Transport::Udp && !self.host_network {
             if named.port() != 0 {
                 self.udp_ports.add(named.port());
             } else if is_any(target) {
                 self.network.record_datagram_socket(bound.port());
+            }
+            if !is_any(named) && self.addresses.contains(&target.ip()) {
+                self.sends_from_own_address.store(true, Relaxed);
             }
         }
         // A pod's client on the wildcard address gets replies at the pod's address, if that is translated.
@@ -109,20 +134,17 @@ impl PodNet {
             && ports::is_translated(own)
         {
             ports::record(transport, SocketAddr::new(own, 0), bound, Some(owner));
-            self.record_bind(named.ip(), bound, transport);
+            self.record_bind(named.ip(), bound);
         } else {
             let address = ports::record(transport, target, bound, Some(owner));
-            self.record_bind(named.ip(), address, transport);
+            self.record_bind(named.ip(), address);
         }
     }
 
     /// A socket was bound to `bound`, because the guest has named `named`: to bind it, or as a destination.
-    pub(crate) fn record_bind(&self, named: IpAddr, bound: SocketAddr, transport: Transport) {
+    pub(crate) fn record_bind(&self, named: IpAddr, bound: SocketAddr) {
         if !self.host_network && self.addresses.contains(&bound.ip()) {
             self.loopback_ports.set(self.network.public_address(bound).port(), named);
-            if transport == Transport::Udp {
-                self.sends_from_own_address.store(true, Relaxed);
-            }
         }
     }
 
@@ -151,7 +173,7 @@ impl PodNet {
         by: Transport,
     ) -> SocketAddr {
         if self.host_network || !self.is_own(remote.ip()) {
-            return remote;
+            return if by == Transport::Udp { self.named_peers.named(remote) } else { remote };
         }
         // A socket on the wildcard address has the machine's address as its source, even towards its own pod.
         let own = bound.filter(|bound| self.is_own(bound.ip()));
@@ -207,7 +229,7 @@ mod tests {
         let server = address("127.42.0.7:80");
         let client = address("127.42.0.7:40000");
         let other = address("127.42.0.9:5");
-        net.record_bind(Ipv4Addr::UNSPECIFIED.into(), server, Transport::Tcp);
+        net.record_bind(Ipv4Addr::UNSPECIFIED.into(), server);
         assert_eq!(
             (
                 net.shown_local(server, None, Transport::Tcp),

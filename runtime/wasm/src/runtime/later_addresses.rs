@@ -1,90 +1,108 @@
 //! Opens a running container's host ports on addresses that the node gets after the container's start, as after a boot
-//! without a network. Their clients are forwarded to the same port on the loopback address.
+//! without a network. They work as on the node's other addresses.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use crate::container::Container;
-use crate::container::host_ports::{self, Forward, Forwards};
-use crate::guest::program::Program;
-use crate::net::Transport;
+use crate::container::host_ports::{self, Forwards};
+use crate::handler::{Handler, listen};
 
 /// The host ports of a container that are open on all of the node's addresses.
 pub(crate) struct LaterAddresses {
-    ports: Vec<(Transport, u16)>,
     node: watch::Receiver<Vec<IpAddr>>,
     /// The addresses on which the container itself listens.
     initial: Vec<IpAddr>,
     container: Arc<Container>,
 }
 
+/// What serves a container's ports.
+pub(crate) enum Server {
+    Command,
+    /// A container without a command, and its handler if that serves HTTP.
+    Handler(Option<Arc<Handler>>),
+}
+
+/// The host ports on one address.
+struct Open {
+    address: IpAddr,
+    forwards: Forwards,
+    accepting: Option<JoinHandle<()>>,
+}
+
 impl LaterAddresses {
-    /// For a container that is about to start; `None` if it has no such ports.
-    pub(crate) fn new(
-        container: &Arc<Container>,
-        program: &Program,
-        node: &watch::Receiver<Vec<IpAddr>>,
-    ) -> Option<Self> {
-        // This address stands for each of the node's.
-        let any = [IpAddr::from(Ipv4Addr::BROADCAST)];
-        let ports = &container.config.ports;
-        let net = &container.net;
-        let forwarded = match program.command() {
-            Some(_) => host_ports::of_command(ports, net, &any),
-            None => host_ports::beside_handler(ports, net, &any),
-        };
-        let mut addresses: Vec<_> =
-            forwarded.iter().map(|forward| (forward.transport, forward.from)).collect();
-        if program.command().is_none() && program.serves_http() {
-            addresses
-                .extend(host_ports::of_handler(ports, net, &any).into_iter().map(|at| (Transport::Tcp, at)));
-        }
-        addresses.retain(|(_, at)| any.contains(&at.ip()));
-        let ports: Vec<_> = addresses.into_iter().map(|(transport, at)| (transport, at.port())).collect();
-        if ports.is_empty() {
-            return None;
-        }
+    /// For a container that is about to start; `None` if it has no ports on the node.
+    pub(crate) fn new(container: &Arc<Container>, node: &watch::Receiver<Vec<IpAddr>>) -> Option<Self> {
         let mut node = node.clone();
         let initial = node.borrow_and_update().clone();
-        Some(Self { ports, node, initial, container: container.clone() })
+        let has_host_port = container.config.ports.iter().any(|port| port.host_port.is_some());
+        (has_host_port || container.net.is_host_network()).then(|| Self {
+            node,
+            initial,
+            container: container.clone(),
+        })
     }
 
     /// Follows the node's addresses until the container ends. Must run in the handlers' tokio runtime.
-    pub(crate) async fn serve(mut self) {
-        let mut open: Vec<(IpAddr, Forwards)> = Vec::new();
+    pub(crate) async fn serve(mut self, server: Server) {
+        let mut open: Vec<Open> = Vec::new();
         while let Some(Ok(())) = self.container.ended.run_until_cancelled(self.node.changed()).await {
             let present = self.node.borrow_and_update().clone();
-            let gone: Vec<_> = open.extract_if(.., |(address, _)| !present.contains(address)).collect();
-            for (_, forwards) in gone {
-                forwards.end().await;
+            let gone: Vec<_> = open.extract_if(.., |ports| !present.contains(&ports.address)).collect();
+            for ports in gone {
+                ports.close().await;
             }
             for address in present {
-                let is_new =
-                    !self.initial.contains(&address) && open.iter().all(|(known, _)| *known != address);
-                if is_new && let Some(forwards) = self.forward(address) {
-                    open.push((address, forwards));
+                if self.initial.contains(&address) || open.iter().any(|ports| ports.address == address) {
+                    continue;
+                }
+                match self.open(address, &server) {
+                    Ok(ports) => open.push(ports),
+                    Err(error) => {
+                        tracing::warn!(%error, "a host port cannot be opened on the node's new address")
+                    }
                 }
             }
         }
-        for (_, forwards) in open {
-            forwards.end().await;
+        for ports in open {
+            ports.close().await;
         }
     }
 
-    fn forward(&self, address: IpAddr) -> Option<Forwards> {
-        let to_loopback = |&(transport, port): &(Transport, u16)| Forward {
-            transport,
-            from: SocketAddr::new(address, port),
-            to: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
-        };
-        let forwards =
-            host_ports::forward(&self.ports.iter().map(to_loopback).collect::<Vec<_>>(), &self.container);
-        forwards
-            .inspect_err(
-                |error| tracing::warn!(%error, "a host port cannot be opened on the node's new address"),
-            )
-            .ok()
+    fn open(&self, address: IpAddr, server: &Server) -> io::Result<Open> {
+        let container = &self.container;
+        let ports = &container.config.ports;
+        let net = &container.net;
+        let forwarded = added_by(address, |node| match server {
+            Server::Command => host_ports::of_command(ports, net, node),
+            Server::Handler(_) => host_ports::beside_handler(ports, net, node),
+        });
+        let mut accept = None;
+        if let Server::Handler(Some(handler)) = server {
+            let addresses = added_by(address, |node| host_ports::of_handler(ports, net, node));
+            accept = Some(handler.clone().listen_also(listen(&addresses, container)?));
+        }
+        let forwards = host_ports::forward(&forwarded, container)?;
+        Ok(Open { address, forwards, accepting: accept.map(tokio::spawn) })
+    }
+}
+
+/// What an address of the node adds to a list. The pod's own addresses, and host ports with an address of their own, are open already.
+fn added_by<T: PartialEq>(address: IpAddr, list: impl Fn(&[IpAddr]) -> Vec<T>) -> Vec<T> {
+    let without = list(&[]);
+    list(&[address]).into_iter().filter(|item| !without.contains(item)).collect()
+}
+
+impl Open {
+    async fn close(self) {
+        if let Some(accepting) = self.accepting {
+            accepting.abort();
+            drop(accepting.await);
+        }
+        self.forwards.end().await;
     }
 }

@@ -14,7 +14,7 @@ use sampan_util::error::chain;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::error::{MountError, StartError};
-use super::later_addresses::LaterAddresses;
+use super::later_addresses::{LaterAddresses, Server};
 use super::linked::LinkedContainer;
 use super::{ContainerEntry, Inner, application, io_error, not_found, random_id, triggers};
 use crate::account::{Account, FileThreads, MemoryFiles, WarningSink, Workload};
@@ -106,6 +106,8 @@ impl Inner {
         let program = self.program(&config).await?;
         let granted = self.check_grants(&program, &config);
         granted.map_err(|error| RuntimeError::Invalid { why: format!("image {}: {error}", config.image) })?;
+        let custom = self.config.interfaces.grant(&sandbox.config.pod, &config);
+        let custom = custom.map_err(|error| RuntimeError::Invalid { why: error.to_string() })?;
         let (plan, name_files, threads) = self.inspect(&sandbox.config, &config).await?;
         let records = self.records.clone();
         let of_pod = sandbox.config.log_directory.clone();
@@ -129,12 +131,7 @@ impl Inner {
         let records = self.records.clone();
         let saved = record.clone();
         self.blocking("recording a container", move || records.save_container(&saved)).await?;
-        let host = HostState::of(
-            &program,
-            &self.events,
-            self.sqlite_loader(),
-            self.config.interfaces.granted(&config),
-        );
+        let host = HostState::of(&program, &self.events, self.sqlite_loader(), custom);
         let tracing = self.config.tracing.as_ref();
         let making = ContainerParts {
             record,
@@ -280,19 +277,14 @@ impl Inner {
         let Some(program) = linked.program() else {
             return Err(RuntimeError::Start { why: "the container has ended".into() });
         };
-        let later = LaterAddresses::new(&container, &program, &self.config.host_addresses);
         for (reason, message) in program.warnings() {
             container.account.event(reason, &message);
         }
         if program.command().is_some() {
-            self.start_command(id, linked, program).await?;
+            self.start_command(id, linked, program).await
         } else {
-            self.start_handler(id, linked, program).await?;
+            self.start_handler(id, linked, program).await
         }
-        if let Some(later) = later {
-            self.threads.http().spawn(later.serve());
-        }
-        Ok(())
     }
 
     async fn start_command(
@@ -310,6 +302,7 @@ impl Inner {
             Ok(found) => found,
             Err(error) => return self.fail_start(id, &linked, error).await,
         };
+        let later = LaterAddresses::new(&container, &self.config.host_addresses);
         let forwarded = host_ports::of_command(
             &container.config.ports,
             &container.net,
@@ -318,6 +311,9 @@ impl Inner {
         let descriptors = own_descriptors(&container, forwarded.len());
         let forwarded = self.forward_and_mark_running(id, &linked, &forwarded).await?;
         self.send_event(id, &container, Transition::Started);
+        if let Some(later) = later {
+            self.threads.http().spawn(later.serve(Server::Command));
+        }
         if let Some(port) = container.config.ports.iter().find(|port| port.protocol == "TCP") {
             self.threads.batch().spawn(expect_listener(
                 container.clone(),
@@ -411,6 +407,7 @@ impl Inner {
         program: Arc<Program>,
     ) -> Result<(), RuntimeError> {
         let container = linked.container.clone();
+        let later = LaterAddresses::new(&container, &self.config.host_addresses);
         let mut addresses = host_ports::of_handler(
             &container.config.ports,
             &container.net,
@@ -442,6 +439,10 @@ impl Inner {
         let descriptors = own_descriptors(&container, addresses.len() + forwarded.len());
         let forwarded = self.forward_and_mark_running(id, &linked, &forwarded).await?;
         self.handler_addresses.add(&addresses, &handler);
+        if let Some(later) = later {
+            let server = Server::Handler(program.serves_http().then(|| handler.clone()));
+            self.threads.http().spawn(later.serve(server));
+        }
         self.send_event(id, &container, Transition::Started);
         let inner = self.clone();
         let id = id.clone();
@@ -492,8 +493,8 @@ impl Inner {
     }
 
     async fn ended(self: &Arc<Self>, id: &ContainerId, linked: &LinkedContainer, ended: Termination) {
-        if let Some(host) = &linked.host {
-            host.await_custom_states().await;
+        if let Some(custom) = linked.host.as_ref().and_then(|host| host.custom.as_ref()) {
+            custom.hold.release().await;
         }
         self.finish(linked, ended).await;
         let container = &linked.container;

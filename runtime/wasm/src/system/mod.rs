@@ -37,6 +37,8 @@ sampan_util::by_system! {
     pub(crate) fn lower_thread_priority() -> io::Result<()>;
     /// Whether the page with this address is in memory.
     pub(crate) fn is_resident(address: usize) -> bool;
+    /// Takes its port from a UDP socket that has got it from the kernel, so that it can be bound again.
+    pub(crate) fn unbind(socket: &socket2::Socket) -> io::Result<()>;
     /// The directory that lists this process's descriptors.
     pub(crate) fn descriptor_directory() -> &'static Path;
     /// Whether a directory is on a file system in memory.

@@ -46,6 +46,11 @@ pub(super) fn is_resident(address: usize) -> bool {
     result == 0 && state & 1 != 0
 }
 
+/// It is not needed here: a pod's address is translated, so its sockets have the wildcard address from the start.
+pub(super) fn unbind(_: &socket2::Socket) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 pub(super) fn descriptor_directory() -> &'static Path {
     Path::new("/dev/fd")
 }

@@ -15,6 +15,7 @@ use super::node::Node;
 use super::text;
 
 const NODE: [u8; 4] = [127, 42, 38, 100];
+const LATER: [u8; 4] = [127, 42, 38, 101];
 const CLIENT: [u8; 4] = [127, 42, 38, 200];
 
 /// Allows `CLIENT` only one port, and all other clients everything.
@@ -56,8 +57,9 @@ async fn served(to: SocketAddr) -> std::io::Result<TcpStream> {
 #[tokio::test]
 async fn a_client_reaches_only_the_allowed_port_of_handlers_and_commands() {
     let (allowed, policy) = watch::channel(0);
+    let (addresses, host_addresses) = watch::channel(vec![NODE.into()]);
     let node = Node::with(|config| {
-        config.host_addresses = watch::channel(vec![NODE.into()]).1;
+        config.host_addresses = host_addresses;
         config.network = Arc::new(OnePort(policy));
     });
     let pod = node.pod("127.42.38.10").await;
@@ -70,8 +72,17 @@ async fn a_client_reaches_only_the_allowed_port_of_handlers_and_commands() {
     command.ports[0].host_port = Some(18_092);
     node.logged(&pod.start(command).await, "listening on 127.42.38.10:18082").await;
 
-    for (port, host_port) in [(18_081, 18_091), (18_082, 18_092)] {
-        let (direct, by_node) = (([127, 42, 38, 10], port).into(), (NODE, host_port).into());
+    addresses.send_replace(vec![NODE.into(), LATER.into()]);
+    for host_port in [18_091, 18_092] {
+        while TcpStream::connect(SocketAddr::from((LATER, host_port))).await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    }
+
+    for (address, port, host_port) in
+        [(NODE, 18_081, 18_091), (NODE, 18_082, 18_092), (LATER, 18_081, 18_091), (LATER, 18_082, 18_092)]
+    {
+        let (direct, by_node) = (([127, 42, 38, 10], port).into(), (address, host_port).into());
         allowed.send_replace(host_port);
         assert!(served(direct).await.is_err() && served(by_node).await.is_err(), "{port}");
         allowed.send_replace(port);

@@ -167,17 +167,25 @@ async fn datagram_streams(
     this: Resource<UdpSocket>,
     named: Option<IpSocketAddress>,
 ) -> Result<(Resource<IncomingDatagramStream>, Resource<OutgoingDatagramStream>), SocketError> {
-    let remote = named.map(|named| datagram_target(guest, named)).transpose()?;
+    let remote = named.map(|named| datagram_target(guest, &this, named)).transpose()?;
     let state = guest.socket_states.get(&this).ok_or(ErrorCode::InvalidState)?;
     state.start_udp_connect();
     let streams = guest.sockets().stream(borrow(&this), remote).await;
     let bound = HostUdpSocket::local_address(&mut guest.sockets(), this).ok();
     state.set_udp_address(bound.map(SocketAddr::from));
-    streams
+    streams.inspect(|(_, outgoing)| guest.socket_states.insert(outgoing, &state))
 }
 
-fn datagram_target(guest: &Guest, named: IpSocketAddress) -> Result<IpSocketAddress, SocketError> {
+/// The destination for a UDP socket, or for its stream of outgoing datagrams.
+fn datagram_target<S: 'static>(
+    guest: &Guest,
+    sender: &Resource<S>,
+    named: IpSocketAddress,
+) -> Result<IpSocketAddress, SocketError> {
     let remote = guest.net().socket_target(named.into(), Transport::Udp);
+    if let Some(state) = guest.socket_states.get(sender) {
+        state.prepare_udp_send(named.into(), remote)?;
+    }
     Ok(ports::destination(Transport::Udp, remote)?.into())
 }
 
@@ -243,7 +251,7 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
          (this, mut datagrams): (Resource<OutgoingDatagramStream>, Vec<OutgoingDatagram>)| {
             let guest = store.data_mut();
             for remote in datagrams.iter_mut().filter_map(|datagram| datagram.remote_address.as_mut()) {
-                match datagram_target(guest, *remote) {
+                match datagram_target(guest, &this, *remote) {
                     Ok(target) => *remote = target,
                     Err(error) => return lower(Err(error)),
                 }

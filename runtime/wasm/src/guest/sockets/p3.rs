@@ -216,9 +216,15 @@ fn datagram_target(
                 // The guest has named no port of its own: that of the destination is not one that the pod serves.
                 let named = SocketAddr::new(named.ip(), 0);
                 guest.net().after_bind(named, source, bound.into(), Transport::Udp, &guest.ports);
+                if let Some(state) = guest.socket_states.get(socket) {
+                    state.record_bind((Ipv4Addr::UNSPECIFIED, 0).into(), bound.into(), Transport::Udp);
+                }
             }
         }
         record_udp_address(guest, socket);
+    }
+    if let Some(state) = guest.socket_states.get(socket) {
+        state.prepare_udp_send(named, remote).map_err(ErrorCode::from)?;
     }
     Ok(ports::destination(Transport::Udp, remote).map_err(ErrorCode::from)?.into())
 }

@@ -7,7 +7,8 @@ use wasmtime::component::Resource;
 
 use crate::net::PodSocket;
 
-/// The states of the sockets that a guest has created, by the numbers of their resources. wasmtime's sockets own them.
+/// The states of the sockets that a guest has created, by the numbers of their resources and outgoing datagram streams.
+/// wasmtime's sockets own them.
 #[derive(Default)]
 pub(crate) struct SocketStates(BTreeMap<u32, Weak<PodSocket>>);
 

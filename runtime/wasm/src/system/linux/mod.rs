@@ -24,6 +24,10 @@ pub(super) fn lower_thread_priority() -> io::Result<()> {
     Ok(rustix::process::setpriority_process(None, sampan_engine::NICE)?)
 }
 
+pub(super) fn unbind(socket: &socket2::Socket) -> io::Result<()> {
+    Ok(rustix::net::connect_unspec(socket)?)
+}
+
 pub(super) fn descriptor_directory() -> &'static Path {
     Path::new("/proc/self/fd")
 }
