@@ -1,4 +1,4 @@
-"""The three clusters of one node on which stories are played. Each has the images busybox:1 and busybox:2."""
+"""The clusters on which stories are played. Each has the images busybox:1 and busybox:2, and one with the test guest."""
 
 import base64
 import hashlib
@@ -11,10 +11,15 @@ import sys
 from pathlib import Path
 
 import harness
-from harness import Cluster, run
+import lan
+from harness import Cluster, Word, run
 
 ADDRESS = "192.0.2.1"
-SOCKET = "/run/containerd/containerd.sock"
+DNS = "10.43.0.10"
+PROJECT = Path(__file__).parents[2]
+NOBODY = 65534
+# A cluster changes this variable, by which rustup finds its toolchain.
+HOME = Path.home()
 CGROUPS = Path("/sys/fs/cgroup")
 
 # Within a cgroup namespace, a hierarchy that is mounted again has the namespace's group as its root.
@@ -24,13 +29,28 @@ while read -r _ path type options _; do umount $path; mount -t $type -o $options
 """
 
 CONTAINERD = """version = 2
-root = "/run/containerd-root"
+root = "{directory}/root"
+state = "{directory}/state"
 disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.v1.aufs"]
+[grpc]
+address = "{directory}/containerd.sock"
+[plugins."io.containerd.nri.v1.nri"]
+  disable = true
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "busybox:1"
 restrict_oom_score_adj = true
 disable_apparmor = true
-cni = {{ bin_dir = "{plugins}", conf_dir = "/run/cni/conf" }}
+cni = {{ bin_dir = "{plugins}", conf_dir = "{directory}/cni/conf" }}
+"""
+
+# The plugins of kubeadm's Corefile that shape the cluster's records. It has no cache, so that a change shows at once.
+COREFILE = """.:53 {{
+  bind {address}
+  kubernetes cluster.local in-addr.arpa ip6.arpa {{
+    kubeconfig {kubeconfig} k
+    pods insecure
+  }}
+}}
 """
 
 # The kubelet insists on these. It sees files in their place, so that the machine's settings stay.
@@ -88,23 +108,63 @@ def remove_cgroups(groups: list[Path]) -> bool:
 class Stage(Cluster):
     """A cluster for stories."""
 
-    def start(self, target: str) -> None:
+    def start(self, target: str, traits: set[str]) -> None:
+        """`traits` may have "rootless" and "two-nodes"."""
+        self.target = target
+        self.traits = traits
+        self.is_rootless = "rootless" in traits
+        self.last_node = "b" if "two-nodes" in traits else "a"
+        self.talker = self.work / "testguest"
+        self.talker_image = "testguest:1"
+        self.dns_options = ("@127.43.0.10", "-p", "10053") if self.is_rootless else (f"@{DNS}",)
         self.work.chmod(0o755)
         (self.work / "resolv.conf").write_text("nameserver 127.0.0.1\n")
-        if target == "wasm":
-            self.start_sampan("none")
-        elif target == "linux":
-            self.start_containerd("/run/cni/bin")
-            self.start_sampan(SOCKET)
+        lan.add_switch()
+        source = PROJECT / "modules/testguest/src/main.rs"
+        run(
+            "env",
+            f"HOME={HOME}",
+            "rustc",
+            "--edition=2024",
+            "-Ctarget-feature=+crt-static",
+            "-Cstrip=symbols",
+            "-o",
+            self.talker,
+            source,
+        )
+        if target in ("wasm", "linux"):
+            self.start_sampan("a", "server", "--node-ip", ADDRESS)
         else:
             self.start_kubernetes()
         self.await_api()
-        self.wait("the node", self.is_node_ready, 300)
+        if self.last_node == "b":
+            machine = lan.Machine()
+            options = ("--node-ip", machine.address, "--server", f"https://{ADDRESS}:6443", "--token", self.token("a"))
+            self.start_sampan("b", "agent", *options, enter=machine.enter)
+        self.wait("the nodes", lambda: self.is_node_ready("a") and self.is_node_ready(self.last_node), 300)
+        if target == "wasm":
+            self.admin("a", "image", "import", self.talker_image, PROJECT / "modules/dist/testguest.wasm")
 
-    def is_node_ready(self) -> bool:
-        node = self.api().get("/api/v1/nodes/a")
+    def is_node_ready(self, name: str) -> bool:
+        node = self.api().get(f"/api/v1/nodes/{name}")
         conditions = {condition["type"]: condition["status"] for condition in node["status"].get("conditions", [])}
-        return conditions.get("Ready") == "True" and not node["spec"].get("taints")
+        has_packets = self.last_node == "a" or self.is_rootless or "sampan.dev/routed" in node["metadata"]["annotations"]
+        return conditions.get("Ready") == "True" and not node["spec"].get("taints") and has_packets
+
+    def local_address(self, cluster_ip: str) -> str:
+        """Where the programs of the first node's machine reach a Service."""
+        return cluster_ip.replace("10.", "127.", 1) if self.is_rootless else cluster_ip
+
+    def stop_proxy(self) -> None:
+        """Stops the process that serves the first node's Services."""
+        self.proxy_name = "a" if "a" in self.processes else "proxy"
+        self.proxy_command = self.processes[self.proxy_name].args
+        self.stop(self.proxy_name)
+
+    def start_proxy(self) -> None:
+        assert isinstance(self.proxy_command, tuple)
+        self.spawn(self.proxy_name, *self.proxy_command)
+        self.await_api()
 
     def close(self) -> None:
         for name in reversed(list(self.processes)):
@@ -120,45 +180,66 @@ class Stage(Cluster):
         if not harness.STEPS["passed"]:
             super().show_logs()
 
-    def start_sampan(self, runtime: str) -> None:
+    def start_sampan(self, name: str, role: str, *options: Word, enter: tuple[str, ...] = ()) -> None:
+        runtime = self.start_containerd(name, f"/run/containerd-{name}/cni/bin", *enter) if self.target == "linux" else "none"
+        program: list[Word] = [*enter, self.sampan]
+        if self.is_rootless:
+            # The user may not be able to enter the checkout.
+            copy = shutil.copy(self.sampan, self.work / f"sampan-{name}")
+            program = [*enter, "setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups", copy]
+            run("chown", "-R", f"{NOBODY}:{NOBODY}", self.data_dir(name))
+            os.chown(self.work, NOBODY, NOBODY)
         self.start_node(
-            *("a", "server", "--node-ip", ADDRESS, "--container-runtime-endpoint", runtime),
-            *("--device-plugin-dir", "/run/plugins", "--resolv-conf", self.work / "resolv.conf"),
+            name,
+            role,
+            *(*options, "--container-runtime-endpoint", runtime),
+            *("--device-plugin-dir", self.data_dir(name) / "plugins", "--resolv-conf", self.work / "resolv.conf"),
+            program=program,
         )
 
-    def start_containerd(self, plugins: str) -> None:
-        config = self.work / "containerd.toml"
-        config.write_text(CONTAINERD.format(plugins=plugins))
-        self.spawn("containerd", "containerd", "--log-level", "warn", "--config", config)
-        self.wait("containerd", lambda: harness.attempt("ctr", "version").returncode == 0)
-        run("ctr", "-n", "k8s.io", "images", "import", self.build_image())
+    def start_containerd(self, node: str, plugins: str, *enter: str) -> str:
+        """Returns its socket."""
+        directory = f"/run/containerd-{node}"
+        socket = f"{directory}/containerd.sock"
+        config = self.work / f"containerd-{node}.toml"
+        config.write_text(CONTAINERD.format(directory=directory, plugins=plugins))
+        self.spawn(f"containerd-{node}", *enter, "containerd", "--log-level", "warn", "--config", config)
+        self.wait("containerd", lambda: harness.attempt("ctr", "-a", socket, "version").returncode == 0)
+        run("ctr", "-a", socket, "-n", "k8s.io", "images", "import", self.build_images(node))
+        return socket
 
-    def build_image(self) -> Path:
-        """Packs this machine's busybox as `docker save` would. It is the image of the sandboxes too."""
-        root = self.work / "root"
-        image = self.work / "image"
+    def build_images(self, node: str) -> Path:
+        """Packs this machine's busybox and the test guest as `docker save` would. busybox is the image of the sandboxes too."""
+        root = self.work / f"root-{node}"
+        image = self.work / f"image-{node}"
         for directory in (root / "bin", root / "etc", root / "tmp", image):
             directory.mkdir(parents=True)
         (root / "tmp").chmod(0o1777)
         shutil.copy("/bin/busybox", root / "bin")
+        shutil.copy(self.talker, root / "bin")
         for name in set(run("/bin/busybox", "--list").split()) - {"busybox"}:
             (root / "bin" / name).symlink_to("busybox")
         run("tar", "-C", root, "-cf", image / "layer.tar", ".")
         digest = hashlib.sha256((image / "layer.tar").read_bytes()).hexdigest()
-        config = {
-            "os": "linux",
-            "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()],
-            "config": {"Env": ["PATH=/bin"], "Cmd": ["sleep", "9999999"]},
-            "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}"]},
-        }
-        manifest = {"Config": "config.json", "Layers": ["layer.tar"], "RepoTags": ["busybox:1", "busybox:2"]}
-        (image / "config.json").write_text(json.dumps(config))
-        (image / "manifest.json").write_text(json.dumps([manifest]))
+        manifests = []
+        for name, tags, program in [
+            ("busybox", ["busybox:1", "busybox:2"], {"Cmd": ["sleep", "9999999"]}),
+            ("testguest", [self.talker_image], {"Entrypoint": ["testguest"]}),
+        ]:
+            config = {
+                "os": "linux",
+                "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()],
+                "config": {"Env": ["PATH=/bin"], **program},
+                "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}"]},
+            }
+            (image / f"{name}.json").write_text(json.dumps(config))
+            manifests.append({"Config": f"{name}.json", "Layers": ["layer.tar"], "RepoTags": tags})
+        (image / "manifest.json").write_text(json.dumps(manifests))
         run("tar", "-C", image, "-cf", self.work / "image.tar", *os.listdir(image))
         return self.work / "image.tar"
 
     def start_kubernetes(self) -> None:
-        """Starts Kubernetes without kube-proxy and DNS. One certificate is the CA's, the server's and every client's."""
+        """Starts Kubernetes with kube-proxy and CoreDNS. One certificate is the CA's, the server's and every client's."""
         for directory in ("/var/lib", "/var/log"):
             run("mount", "-t", "tmpfs", "none", directory)
         key = self.work / "key"
@@ -189,6 +270,30 @@ class Stage(Cluster):
             *("--service-account-private-key-file", key, "--flex-volume-plugin-dir", "/run/flex"),
         )
         self.start_kubelet()
+        self.start_services()
+
+    def start_services(self) -> None:
+        # With these zeros it leaves the machine's connection tracking alone.
+        untouched = [
+            f"--conntrack-{name}=0" for name in ("max-per-core", "min", "tcp-timeout-established", "tcp-timeout-close-wait")
+        ]
+        self.spawn(
+            *(
+                "proxy",
+                "kube-proxy",
+                "--kubeconfig",
+                self.kubeconfig,
+                "--hostname-override",
+                "a",
+                "--cluster-cidr",
+                "10.42.0.0/16",
+            ),
+            *(*untouched, f"--oom-score-adj={int(Path('/proc/self/oom_score_adj').read_text())}"),
+        )
+        run("iptables", "-t", "nat", "-A", "POSTROUTING", "-s", "10.42.0.0/16", "-o", "eth0", "-j", "MASQUERADE")
+        run("ip", "address", "add", DNS, "dev", "lo", "scope", "host")
+        (self.work / "Corefile").write_text(COREFILE.format(address=DNS, kubeconfig=self.kubeconfig))
+        self.spawn("dns", "coredns", "-conf", self.work / "Corefile")
 
     def start_kubelet(self) -> None:
         for name, value in SYSCTLS.items():
@@ -197,9 +302,9 @@ class Stage(Cluster):
             run("mount", "--bind", file, f"/proc/sys/{name}")
         addresses = {"type": "host-local", "subnet": "10.42.0.0/22", "routes": [{"dst": "0.0.0.0/0"}]}
         network = {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": addresses}]}
-        Path("/run/cni/conf").mkdir(parents=True)
-        Path("/run/cni/conf/pods.conflist").write_text(json.dumps(network))
-        self.start_containerd("/usr/lib/cni")
+        Path("/run/containerd-a/cni/conf").mkdir(parents=True)
+        Path("/run/containerd-a/cni/conf/pods.conflist").write_text(json.dumps(network))
+        socket = self.start_containerd("a", "/usr/lib/cni")
         config = {
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
             "kind": "KubeletConfiguration",
@@ -217,7 +322,8 @@ class Stage(Cluster):
             "imageGCHighThresholdPercent": 100,
             "volumePluginDir": "/run/flex",
             "clusterDomain": "cluster.local",
-            "clusterDNS": ["10.43.0.10"],
+            "clusterDNS": [DNS],
+            "containerRuntimeEndpoint": f"unix://{socket}",
             "resolvConf": str(self.work / "resolv.conf"),
         }
         (self.work / "kubelet.json").write_text(json.dumps(config))

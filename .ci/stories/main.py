@@ -12,12 +12,14 @@ from pathlib import Path
 import clusters
 import harness
 import objects
+import talkers
 import yaml  # type: ignore[import-untyped]
 from player import Player
 from view import WATCHED, View
 
 HERE = Path(__file__).parent
 AT_A_TIME = 16
+TRAITS = {"rootless", "two-nodes"}
 # The seconds after which a view that has not come is a failure.
 TIMEOUT = float(os.environ.get("STORIES_TIMEOUT", "180"))
 WARM_UP: list[harness.Object] = [{"Pod": {}}, {"wait": "c-idles"}]
@@ -32,6 +34,10 @@ def watch(client: harness.Client, kind: str, views: dict[str, View]) -> None:
             connection.request("GET", objects.url("", f"{kind}?watch=true&resourceVersion={version}"))
             for line in connection.getresponse():
                 event = json.loads(line)
+                if event["type"] == "ERROR" and event["object"]["code"] == 410:
+                    # A story has restarted the server.
+                    version = "0"
+                    break
                 if event["type"] == "ERROR":
                     harness.failed(f"the watch of {kind}", event["object"]["message"])
                     return
@@ -49,28 +55,30 @@ def read_all(directory: str) -> dict[str, harness.Object]:
 
 
 def main() -> None:
-    target, *wanted = sys.argv[1:] or [""]
-    if target not in ("wasm", "linux", "kubernetes", "record"):
-        sys.exit(f"invalid target {target!r}: expected wasm, linux, kubernetes or record")
+    cluster, *wanted = sys.argv[1:] or [""]
+    target, *traits = cluster.split("+")
+    if target not in ("wasm", "linux", "kubernetes", "record") or not TRAITS.issuperset(traits):
+        sys.exit(f"invalid target {cluster!r}: expected wasm, linux, kubernetes or record, and perhaps +rootless or +two-nodes")
     sampan = wanted.pop(0) if target in ("wasm", "linux") else ""
     clusters.isolate()
-    files = read_all("stories")
+    files = {name: talkers.expand(file) for name, file in read_all("stories").items()}
     recorded = {name: views for file in read_all("recorded").values() for name, views in file.items()}
     stories = {name: steps for file in files.values() for name, steps in file.items()}
-    names = [name for word in wanted or files for name in files.get(word, [word])]
+    usual = [file for file in files if not file.startswith("deep-")]
+    names = [name for word in wanted or usual for name in files.get(word, [word])]
     if unknown := set(names) - set(stories):
         sys.exit(f"no such story: {', '.join(unknown)}")
 
-    with clusters.Stage(f"stories-{target}", sampan) as stage, ThreadPoolExecutor(AT_A_TIME) as pool:
-        stage.start(target)
+    with clusters.Stage(f"stories-{cluster}", sampan) as stage, ThreadPoolExecutor(AT_A_TIME) as pool:
+        stage.start(target, set(traits))
         views = {name: View(Path("/run/stories") / name) for name in [*names, "warm-up"]}
         for kind in WATCHED:
             threading.Thread(target=watch, args=(stage.api(), kind, views), daemon=True).start()
         # A node compiles the toolbox for its first pod, which would use up the deadlines in the first stories.
-        Player("warm-up", target, stage.api(), views["warm-up"], 600).play(WARM_UP, [])
+        Player("warm-up", stage, views["warm-up"], 600).play(WARM_UP, [])
         playing = {}
         for name in names:
-            player = Player(name, target, stage.api(), views[name], TIMEOUT)
+            player = Player(name, stage, views[name], TIMEOUT)
             playing[pool.submit(player.play, stories[name], recorded.get(name, []))] = name
         for done in as_completed(playing):
             name = playing[done]

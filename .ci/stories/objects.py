@@ -88,7 +88,7 @@ def expand(kind: str, short: Object, directory: Path) -> Object:
     name = fields.pop("name", "x")
     if kind == "Pod":
         body = template(fields, directory)
-    elif kind in ("ConfigMap", "Secret"):
+    elif kind in ("ConfigMap", "Secret", "EndpointSlice"):
         body = fields
     elif kind == "Service":
         body = {"spec": {"selector": SELECTOR, "ports": [{"port": 80, "targetPort": 8080}], **fields}}

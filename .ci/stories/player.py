@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import objects
-from harness import UNAVAILABLE, Client, Failure, Object, until
+from clusters import Stage
+from harness import UNAVAILABLE, Failure, Object, until
+from talkers import Talkers
 from view import View
 
 HERE = Path(__file__).parent
@@ -19,42 +21,55 @@ STEADY_FOR_RECORDING = 9
 
 
 class Player:
-    def __init__(self, name: str, target: str, client: Client, view: View, timeout: float) -> None:
+    def __init__(self, name: str, stage: Stage, view: View, timeout: float) -> None:
         self.name = name
-        self.target = target
-        self.client = client
+        self.stage = stage
+        self.target = stage.target
+        self.client = stage.api()
         self.view = view
         self.timeout = timeout
+        self.talkers = Talkers(name, stage, self.client, view.directory)
+        # What the present step looks at.
+        self.look = view.lines
 
     def play(self, steps: list[Object], recorded: list[list[str]]) -> list[list[str]]:
-        """Returns the view at each `see` and `glimpse`. Raises `Failure` at the first that is not the recorded one."""
+        """Returns the view at each `see`, `glimpse` and `hear`. Raises `Failure` at the first that is not the recorded one."""
         self.prepare()
         seen: list[list[str]] = []
         try:
             for step in steps:
                 verb, argument = next(iter(step.items()))
-                if verb not in ("see", "glimpse"):
+                self.look = self.heard_lines if verb == "hear" else self.view.lines
+                if verb not in ("see", "glimpse", "hear"):
                     self.act(verb, argument)
                     continue
                 if self.target == "record":
-                    seen.append(self.record(argument, STEADY_FOR_RECORDING if verb == "see" else 0))
+                    seen.append(self.record(argument, 0 if verb == "glimpse" else STEADY_FOR_RECORDING))
                 elif len(seen) < len(recorded):
                     expected = self.apply_difference(step, recorded[len(seen)])
-                    seen.append(self.compare(argument, expected, STEADY if verb == "see" else 0))
+                    seen.append(self.compare(argument, expected, 0 if verb == "glimpse" else STEADY))
                 else:
                     raise Failure("the story has no recording of this step")
                 self.view.begin_step()
         finally:
+            self.talkers.close()
             self.client.connection.close()
             self.client.call("DELETE", f"/api/v1/namespaces/{self.name}")
             self.client.send("DELETE", objects.url(self.name, "Pod?gracePeriodSeconds=1"))
             self.act("touch", "go")
         return seen
 
+    def heard_lines(self) -> list[str]:
+        return self.view.file_lines() + self.talkers.dns_lines()
+
     def prepare(self) -> None:
         directory = self.view.directory
         (directory / "marks").mkdir(parents=True)
         (directory / "reports").mkdir()
+        if self.stage.is_rootless:
+            directory.chmod(0o777)
+            (directory / "reports").chmod(0o777)
+            (directory / "marks").chmod(0o777)
         (directory / "log").touch()
         (directory / "v1").touch()
         shutil.copy(HERE / "container.sh", directory)
@@ -85,6 +100,26 @@ class Player:
                     self.act("patch", {f"{kind}/x": {"spec": {"template": {"metadata": {"labels": {"v": str(version)}}}}}})
             case "debug":
                 self.act("patch", {"Pod/x/ephemeralcontainers": {"spec": {"ephemeralContainers": [objects.container(argument)]}}})
+            case "clients":
+                self.talkers.kind = argument
+            case "expose":
+                self.talkers.expose(argument)
+            case "server":
+                self.talkers.start_server(argument)
+            case "device":
+                self.talkers.start_device(argument)
+            case "client":
+                self.talkers.start_client(argument)
+            case "plug" | "unplug":
+                self.talkers.machines[argument].plug(verb == "plug")
+            case "await":
+                until(f"the file {argument}", (self.view.directory / argument).exists, self.timeout)
+            case "ask":
+                self.talkers.questions = argument
+            case "proxy" if argument == "stops":
+                self.stage.stop_proxy()
+            case "proxy":
+                self.stage.start_proxy()
             case _:
                 self.client.call("POST", objects.url(self.name, verb), objects.expand(verb, argument, self.view.directory))
 
@@ -94,7 +129,7 @@ class Player:
         deadline = since + self.timeout + steady
         lines: list[str] = []
         while time.monotonic() < deadline:
-            current = self.view.lines()
+            current = self.look()
             if current != lines:
                 lines = current
                 since = time.monotonic()
@@ -127,7 +162,11 @@ class Player:
 
     def apply_difference(self, step: Object, recorded: list[str]) -> list[str]:
         """Changes a recording by a difference that sampan keeps. The manual must list it."""
-        replacements = step.get(self.target) or step.get("sampan")
+        holds = [self.target, "sampan", *self.stage.traits]
+        # A key such as `rootless+outside` asks for several things, among them the kind of client.
+        keys = [key for key in step if all(word in (*holds, self.talkers.kind) for word in key.split("+"))]
+        # The first key that holds counts, so one without replacements makes an exception from those after it.
+        replacements = step[keys[0]] if keys else {}
         if self.target == "kubernetes" or not replacements:
             return recorded
         if f"\n| {step['difference']} |" not in (HERE / "../../docs/compatibility.md").read_text():

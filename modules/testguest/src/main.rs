@@ -8,6 +8,7 @@ mod load;
 mod net;
 mod process;
 mod repeat;
+mod talk;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -76,6 +77,7 @@ fn run(words: &[&str]) -> Outcome {
         ["udp-echo", address] => net::udp_echo(address, usize::MAX),
         ["udp-echo", address, datagrams] => net::udp_echo(address, datagrams.parse()?),
         ["udp-send", address, ref text @ ..] => net::udp_send(address, &text.join(" ")),
+        ["talk", name, script] => talk::run(name, script),
         // Calls whose outcomes are compared with Linux'.
         ["errands", ref errands @ ..] => errands::run(errands),
         _ => Err("no such subcommand, or not with these arguments".into()),

@@ -22,9 +22,10 @@ pub fn tcp_echo(address: &str, connections: usize) -> Outcome {
         let (mut stream, peer) = listener.accept()?;
         process::print(&format!("connection from {}", peer.ip()))?;
         loop {
-            match stream.read(&mut buffer)? {
-                0 => break,
-                read => stream.write_all(&buffer[..read])?,
+            match stream.read(&mut buffer) {
+                // Like any server, it outlives a client's abort.
+                Ok(0) | Err(_) => break,
+                Ok(read) => stream.write_all(&buffer[..read])?,
             }
         }
     }

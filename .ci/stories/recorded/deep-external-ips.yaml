@@ -1,0 +1,3 @@
+# Written by `.ci/stories/run record`.
+an-external-ip-that-is-routed-to-the-node-from-outside:
+- - 'client sees: done'
