@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 use sampan_store::{ClusterId, DurableConfig, Level};
 
+use crate::election::LONG_TIMEOUT;
 use crate::rebuild::Floor;
 use crate::types::{Member, MemberId};
 
@@ -41,6 +43,13 @@ pub struct Timing {
     pub election_min: u64,
     /// The longest election timeout, in milliseconds.
     pub election_max: u64,
+}
+
+impl Timing {
+    /// For how long after an append a member votes for no other leader.
+    pub(crate) fn lease(self) -> Duration {
+        Duration::from_millis(self.election_max)
+    }
 }
 
 impl Default for Timing {
@@ -99,11 +108,13 @@ pub enum OpenError {
 
 /// What openraft is configured with.
 pub(crate) fn openraft(timing: Timing, floor: Option<Floor>) -> Result<Arc<openraft::Config>, OpenError> {
+    let long_timeout = u64::try_from(LONG_TIMEOUT.as_millis()).unwrap_or(u64::MAX).max(timing.election_max);
     let config = openraft::Config {
         cluster_name: "sampan".into(),
         heartbeat_interval: timing.heartbeat,
-        election_timeout_min: timing.election_min,
-        election_timeout_max: timing.election_max,
+        // `election` applies the short timeouts.
+        election_timeout_min: long_timeout / 2,
+        election_timeout_max: long_timeout,
         install_snapshot_timeout: 60_000,
         // Checkpoints take the place of openraft's own snapshots, see `keeper`.
         snapshot_policy: SnapshotPolicy::Never,

@@ -6,7 +6,6 @@
 //! fallen silent: it waits for the next one, as long as an election may take. After a write, the
 //! member answers once it has applied that revision itself, so that its client reads what it wrote.
 
-mod contacts;
 mod lane;
 mod leader_search;
 
@@ -20,6 +19,7 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::Timing;
+use crate::contacts::Contacts;
 use crate::directory::Directory;
 use crate::pacemaker;
 use crate::peers::{Link, PeerError, Peers, SuspectOnDrop};
@@ -28,7 +28,6 @@ use crate::reads;
 use crate::store::{Core, LocalError};
 use crate::types::{Member, MemberId};
 use crate::wire::{Admin, ForwardRequest, ForwardResponse, Kind, MemberStatus, MembershipError, WireError};
-use contacts::LeaderContacts;
 use lane::Lane;
 use leader_search::{Outcome, forward_to_leader};
 
@@ -53,8 +52,8 @@ pub(crate) struct Forwarder {
     directory: Arc<Directory>,
     peers: Arc<dyn Peers>,
     lane: AsyncMutex<Option<Arc<Lane>>>,
-    /// When leaders last answered.
-    pub(crate) heard: LeaderContacts,
+    /// When each member last acted as leader: sent entries, or a heartbeat.
+    pub(crate) heard: Contacts,
 }
 
 /// Why there is no answer.
@@ -69,7 +68,7 @@ enum ForwardFailure {
 impl Forwarder {
     /// Without any stream yet.
     pub(crate) fn new(directory: Arc<Directory>, peers: Arc<dyn Peers>) -> Self {
-        Self { directory, peers, lane: AsyncMutex::new(None), heard: LeaderContacts::default() }
+        Self { directory, peers, lane: AsyncMutex::new(None), heard: Contacts::default() }
     }
 
     /// The route to every member.
@@ -215,8 +214,8 @@ pub(crate) async fn wait_for_other_leader(core: &Core, not: Option<MemberId>, de
 /// A transaction, here or at the leader; returns once this member has applied it.
 ///
 /// # Errors
-/// As [`sampan_store::Storage::txn`]; [`StorageError::Unavailable`] where there is no leader, or
-/// where the outcome is unknown (which the text says).
+/// As [`sampan_store::Storage::txn`]; [`StorageError::Unavailable`] where there is no leader, and
+/// [`StorageError::NoQuorum`] also where the outcome is unknown.
 pub(crate) async fn txn(core: &Core, txn: Txn) -> Result<TxnResponse, StorageError> {
     let sent = AtomicBool::new(false);
     let led = led_txn(core, txn, &sent);
@@ -224,6 +223,13 @@ pub(crate) async fn txn(core: &Core, txn: Txn) -> Result<TxnResponse, StorageErr
         return led.await;
     }
     match quorum::needed(core, led).await {
+        // Clients repeat a request after this error, and would apply the write twice.
+        Ok(Err(StorageError::Unavailable { why })) if sent.load(Ordering::Relaxed) => {
+            Err(StorageError::NoQuorum {
+                why: format!("{why}; this write may still take effect"),
+                in_doubt: true,
+            })
+        }
         Ok(done) => done,
         Err(lost) => {
             let in_doubt = sent.load(Ordering::Relaxed);

@@ -11,7 +11,9 @@
 
 mod alone;
 mod config;
+mod contacts;
 mod directory;
+mod election;
 mod forward;
 mod heartbeat;
 mod level;

@@ -8,6 +8,7 @@
 pub mod codec;
 mod inline;
 mod memory;
+mod sync_times;
 mod writer;
 
 use std::fmt::Debug;
@@ -26,9 +27,11 @@ use sampan_store::wal::{self, LogId, Record, Wal};
 use sampan_store::{Background, Command, DurableLog, Machine, StorageError};
 use tokio::sync::oneshot;
 
+use crate::election::VoteWrites;
 use crate::types::{Entry, Member, MemberId, Proposal, RaftLogId, TypeConfig, Vote, from_wal, to_wal};
 use inline::Inline;
 use memory::Memory;
+use sync_times::SyncTimes;
 use writer::{Completion, Job, Writer};
 
 /// How often an append that does not wait for space checks whether the device is full.
@@ -65,6 +68,8 @@ struct Shared {
     reproducible: Mutex<Vec<Weak<Command>>>,
     /// Set when the writer is to stop: it then no longer waits for space on the device.
     ending: AtomicBool,
+    vote_writes: Mutex<VoteWrites>,
+    sync_times: Mutex<SyncTimes>,
     way: WriterMode,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -96,6 +101,8 @@ impl Log {
             headroom: AtomicUsize::new(usize::MAX),
             reproducible: Mutex::default(),
             ending: AtomicBool::new(false),
+            vote_writes: Mutex::default(),
+            sync_times: Mutex::default(),
             way,
             thread: Mutex::default(),
         });
@@ -112,6 +119,15 @@ impl Log {
         let log = Self { shared };
         machine.set_log(Arc::new(Durability { log: Arc::downgrade(&log.shared) }));
         Ok(log)
+    }
+
+    pub(crate) fn vote_writes(&self) -> VoteWrites {
+        *self.shared.vote_writes.lock()
+    }
+
+    /// The median duration of its recent syncs.
+    pub(crate) fn sync_time(&self) -> Option<Duration> {
+        self.shared.sync_times.lock().median(std::time::Instant::now())
     }
 
     /// Sets the applied membership. Only in a group of one may the log delay writing volatile entries,
@@ -347,7 +363,11 @@ impl RaftLogStorage<TypeConfig> for Log {
             node: vote.leader_id.voted_for,
             committed: vote.committed,
         };
-        self.save(Record::Vote(stored), |memory| memory.vote = Some(*vote)).await
+        let began = tokio::time::Instant::now();
+        *self.shared.vote_writes.lock() = VoteWrites::Writing;
+        let saved = self.save(Record::Vote(stored), |memory| memory.vote = Some(*vote)).await;
+        *self.shared.vote_writes.lock() = VoteWrites::Written(tokio::time::Instant::now(), began.elapsed());
+        saved
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {

@@ -10,14 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::election::LONG_TIMEOUT;
 use crate::forward::{self, ADMIN_TIMEOUT, Changed};
 use crate::level;
-use crate::quorum::NoQuorum;
+use crate::quorum::{Cause, NoQuorum};
 use crate::sole;
 use crate::store::{Core, RaftStore};
 use crate::types::{Member, MemberId, RaftLogId, TypeConfig};
@@ -61,15 +63,43 @@ pub(crate) fn others(core: &Core) -> Vec<Member> {
 
 /// Whether this member, which leads, has had answers from a quorum recently.
 pub(crate) fn has_quorum(core: &Core) -> bool {
+    // Each write asks, so the usual case comes first.
+    let acknowledged_at = core.raft.metrics().borrow_watched().last_quorum_acked;
+    let recently = SILENT.max(2 * crate::pacemaker::pace(core.timing, true));
+    if core.log.is_alone() || acknowledged_at.is_some_and(|at| at.elapsed() < recently) {
+        return true;
+    }
     let view = View::of(core);
     view.quorum(&view.voters).is_ok()
 }
 
-/// The error for requests that fail because there is no quorum; it names the voters.
+/// The error for requests that fail because there is no quorum; it names the voters and the cause.
 pub(crate) fn without_quorum(core: &Core) -> NoQuorum {
     let view = View::of(core);
     let names: Vec<String> = view.voters.iter().map(|id| view.name(*id)).collect();
-    NoQuorum::of(&names)
+    let is_leader = forward::leader(core) == Some(core.id);
+    let silent_for = |limit: Duration| -> Vec<String> {
+        let is_silent = |id: MemberId| match is_leader {
+            true => {
+                !view.reachable.contains(&id)
+                    && core.contacts.silence(id).is_none_or(|silence| silence >= limit)
+            }
+            false => core.contacts.is_overdue(id, limit),
+        };
+        view.voters.iter().filter(|id| is_silent(**id)).map(|id| view.name(*id)).collect()
+    };
+    let breaks_majority = |silent: &[String]| 2 * silent.len() >= names.len();
+    let (silent, gone) = (silent_for(SILENT), silent_for(LONG_TIMEOUT));
+    let named_leader = core.elections.search().and_then(|search| search.leader);
+    let cause = match named_leader {
+        Some((leader, at)) if at.elapsed() < SILENT && core.contacts.is_overdue(leader, SILENT) => {
+            Cause::LeaderUnreachable(view.name(leader))
+        }
+        _ if breaks_majority(&gone) => Cause::MajorityGone(gone.join(", ")),
+        _ if breaks_majority(&silent) => Cause::Silent(silent.join(", ")),
+        _ => Cause::Electing,
+    };
+    NoQuorum::of(&names, cause)
 }
 
 /// Why a change did not happen here.
@@ -229,8 +259,8 @@ async fn propose(core: &Core, step: Step, leaving: Demotion) -> Result<(), Chang
     let raft = core.raft.clone();
     // openraft takes two steps, the second of which must not be left out because the caller has stopped waiting:
     // the group would need the majority of its former voters, too, for good.
+    let deadline = Instant::now() + SILENT + syncs_of_election(core);
     let changing = sampan_util::spawn(async move {
-        let deadline = Instant::now() + SILENT;
         loop {
             match raft.change_membership(step.clone(), stay).await {
                 // A new leader has to commit an entry first, as when the former one has handed over to be removed.
@@ -338,9 +368,14 @@ async fn transfer(core: &Core, to: Option<MemberId>) -> Result<(), ChangeError> 
         }
     };
     let name = View::of(core).name(to);
-    timeout(TRANSFER_TIMEOUT, taken_over).await.map_err(|_| {
-        unavailable(format!("{name} did not take over leadership in {} s", TRANSFER_TIMEOUT.as_secs()))
-    })
+    let limit = TRANSFER_TIMEOUT + syncs_of_election(core);
+    let outcome = timeout(limit, taken_over).await;
+    outcome.map_err(|_| unavailable(format!("{name} did not take over leadership in {} s", limit.as_secs())))
+}
+
+/// How long the disks delay a new leader, if the others' are like this member's.
+fn syncs_of_election(core: &Core) -> Duration {
+    6 * core.log.sync_time().unwrap_or_default()
 }
 
 /// Before this member stops: hands leadership to another member, if there is one.
@@ -494,7 +529,14 @@ impl RaftStore {
 
     /// Like [`Self::members`], with those whose removal is not committed yet, and with none of them as the leader.
     pub fn listed_members(&self) -> Vec<MemberStatus> {
-        View::of(&self.core).listed_statuses(None)
+        let mut statuses = View::of(&self.core).listed_statuses(None);
+        // Its pre-votes show which voters respond.
+        if self.core.elections.search().is_some_and(|search| search.since.elapsed() >= SILENT) {
+            for status in statuses.iter_mut().filter(|status| status.voter) {
+                status.reachable = Some(!self.core.contacts.is_overdue(status.member.id, SILENT));
+            }
+        }
+        statuses
     }
 
     /// The members as the leader sees them, including those whose removal is not committed yet.

@@ -22,8 +22,9 @@ use parking_lot::Mutex;
 use sampan_store::{Background, DurableConfig, Level};
 use tokio::time::timeout;
 
+use crate::contacts::Contacts;
 use crate::directory::Directory;
-use crate::heartbeat;
+use crate::heartbeat::Heartbeats;
 use crate::machine::SnapshotData;
 use crate::peers::{Link, PeerError, Peers, SuspectOnDrop};
 use crate::session::Session;
@@ -34,8 +35,10 @@ use crate::wire::{Append, Kind, Message, convert};
 /// How long an append stream may take to open, and a follower to answer what it got. A follower
 /// whose disk stalls answers late; one that is down is noticed by its heartbeats long before.
 pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// The least time that a call gets: openraft may give up earlier.
-const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a call may take: a vote waits for the voter's disk.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The shortest time after which a heartbeat is repeated.
+const MIN_REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) type Rpc = RPCError<TypeConfig>;
 pub(crate) type AppendResults<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, Rpc>>;
@@ -44,14 +47,26 @@ pub(crate) type AppendResults<'a> = BoxStream<'a, Result<AppendResult<TypeConfig
 pub(crate) struct Network {
     directory: Arc<Directory>,
     peers: Arc<dyn Peers>,
+    contacts: Arc<Contacts>,
     background: Background,
     frame_bytes: usize,
 }
 
 impl Network {
     /// Sends to the members that the directory has, over `peers`; `background` reads snapshots.
-    pub(crate) fn new(directory: Arc<Directory>, peers: Arc<dyn Peers>, store: &DurableConfig) -> Self {
-        Self { directory, peers, background: store.background, frame_bytes: store.snapshot_frame_bytes }
+    pub(crate) fn new(
+        directory: Arc<Directory>,
+        peers: Arc<dyn Peers>,
+        contacts: Arc<Contacts>,
+        store: &DurableConfig,
+    ) -> Self {
+        Self {
+            directory,
+            peers,
+            contacts,
+            background: store.background,
+            frame_bytes: store.snapshot_frame_bytes,
+        }
     }
 
     fn client(&self, target: MemberId, member: &Member, lane: Lane) -> Client {
@@ -61,10 +76,11 @@ impl Network {
             member: member.clone(),
             directory: Arc::clone(&self.directory),
             peers: Arc::clone(&self.peers),
+            contacts: Arc::clone(&self.contacts),
             background: self.background,
             frame_bytes: self.frame_bytes,
         };
-        Client { route, lane, idle: Mutex::default() }
+        Client { route, lane, idle: Mutex::default(), heartbeats: Mutex::new(Heartbeats::new()) }
     }
 }
 
@@ -96,6 +112,7 @@ pub(crate) struct PeerRoute {
     member: Member,
     directory: Arc<Directory>,
     peers: Arc<dyn Peers>,
+    contacts: Arc<Contacts>,
     pub(crate) background: Background,
     /// The approximate size of a snapshot's frames.
     pub(crate) frame_bytes: usize,
@@ -116,11 +133,11 @@ impl PeerRoute {
     }
 
     /// One message there, one back.
-    async fn call(&self, message: Message, within: Duration) -> Result<Message, PeerError> {
+    async fn call(&self, message: Message) -> Result<Message, PeerError> {
         let open = self.directory.open(self.target, Kind::Call);
         // openraft may give it up before its time.
         let unanswered = self.unanswered();
-        let answer = self.peers.call(&self.member(), open, message, within).await;
+        let answer = self.peers.call(&self.member(), open, message, CALL_TIMEOUT).await;
         unanswered.answered();
         answer.inspect_err(|error| self.record_failure(error))
     }
@@ -143,11 +160,21 @@ impl PeerRoute {
         SuspectOnDrop::new(&*self.peers, self.target, Duration::ZERO)
     }
 
+    /// The member has not answered in time.
+    pub(crate) fn suspect(&self) {
+        self.peers.suspect(self.target);
+    }
+
+    /// The member has shown that it is there.
+    pub(crate) fn record_contact(&self) {
+        self.contacts.record(self.target);
+    }
+
     /// Takes note of a failure: a silent connection is dropped, a removal noticed.
     pub(crate) fn record_failure(&self, error: &PeerError) {
         self.directory.observe_peer_error(error);
         if matches!(error, PeerError::Timeout { .. }) {
-            self.peers.suspect(self.target);
+            self.suspect();
         }
     }
 }
@@ -159,6 +186,7 @@ pub(crate) struct Client {
     /// The append stream, between two of openraft's sessions on it. Behind a lock only because
     /// openraft shares its clients.
     idle: Mutex<Option<Link>>,
+    heartbeats: Mutex<Heartbeats>,
 }
 
 impl RaftNetworkV2<TypeConfig> for Client {
@@ -167,9 +195,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, Rpc> {
-        append_call(&self.route, &rpc, within(&option)).await
+        append_call(&self.route, &rpc).await
     }
 
     fn stream_append<'s, S>(
@@ -182,10 +210,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
     {
         match self.lane {
             Lane::Heartbeats => {
-                // All of the time that it has: the answer takes as long as the way there and back.
-                let within = option.hard_ttl().max(MIN_CALL_TIMEOUT);
-                let Self { route, idle, .. } = self;
-                let answers = heartbeat::send_all(route, idle.get_mut(), input, within);
+                let interval = option.hard_ttl().max(MIN_REPEAT_INTERVAL);
+                let answers = self.heartbeats.get_mut().send_all(&self.route, input, interval);
                 Box::pin(async move { Ok(answers) })
             }
             Lane::Entries => Box::pin(self.open_session(input)),
@@ -195,19 +221,19 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let question = Message::Vote(convert::vote_request(&rpc));
-        self.request_vote(question, within(&option)).await
+        self.request_vote(question).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let question = Message::PreVote(convert::vote_request(&rpc));
-        self.request_vote(question, within(&option)).await
+        self.request_vote(question).await
     }
 
     async fn full_snapshot(
@@ -228,10 +254,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Rpc> {
         let message = Message::Transfer(convert::transfer(&req));
-        match self.route.call(message, within(&option)).await.map_err(rpc_error)? {
+        match self.route.call(message).await.map_err(rpc_error)? {
             Message::Transferred(answer) => {
                 convert::raft_transferred(answer, &req).map_err(|why| failed(self.route.target, &why))
             }
@@ -249,13 +275,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
 impl Client {
     /// Asks for a vote. A connection from before the member's restart breaks at its first use, which
     /// must not lose the election.
-    async fn request_vote(
-        &self,
-        question: Message,
-        within: Duration,
-    ) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        let answer = match self.route.call(question.clone(), within).await {
-            Err(PeerError::Broken { .. }) => self.route.call(question, within).await,
+    async fn request_vote(&self, question: Message) -> Result<VoteResponse<TypeConfig>, Rpc> {
+        let answer = match self.route.call(question.clone()).await {
+            Err(PeerError::Broken { .. }) => self.route.call(question).await,
             answer => answer,
         };
         match answer.map_err(rpc_error)? {
@@ -311,20 +333,15 @@ pub(crate) async fn admitted(route: &PeerRoute, link: &mut Link) -> Result<(), P
 async fn append_call(
     route: &PeerRoute,
     request: &AppendEntriesRequest<TypeConfig>,
-    within: Duration,
 ) -> Result<AppendResult<TypeConfig>, Rpc> {
     let append: Append =
         convert::append(request).map_err(|error| failed(route.target, &error.to_string()))?;
-    match route.call(Message::Append(append), within).await.map_err(rpc_error)? {
+    match route.call(Message::Append(append)).await.map_err(rpc_error)? {
         Message::Appended(appended) => {
             convert::raft_appended(appended).map_err(|why| failed(route.target, &why))
         }
         other => Err(out_of_place(route.target, &other)),
     }
-}
-
-fn within(option: &RPCOption) -> Duration {
-    option.soft_ttl().max(MIN_CALL_TIMEOUT)
 }
 
 /// openraft waits before it tries an unreachable member again, but not after a stream merely broke.

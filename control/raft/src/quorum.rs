@@ -24,19 +24,37 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// No server leads, or the leader has no quorum.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "no leader: of {servers} servers with a vote {needed} must run and reach each other ({names}); if the \
-     others are permanently lost, recover from this one with 'sampan server --force-new-cluster'"
+    "no leader: of {servers} servers with a vote {needed} must run and reach each other ({names}); {cause}"
 )]
 pub(crate) struct NoQuorum {
     servers: usize,
     needed: usize,
     names: String,
+    cause: Cause,
+}
+
+/// What this member knows of the reason, with the names of the servers concerned.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Cause {
+    #[error(
+        "this server cannot reach the leader {0}, which others follow: check the network between the two"
+    )]
+    LeaderUnreachable(String),
+    #[error("enough of them respond, and they are electing a leader, which takes longer on slow disks")]
+    Electing,
+    #[error("these do not respond at the moment: {0}")]
+    Silent(String),
+    #[error(
+        "these do not respond: {0}; if they are permanently lost, and not only cut off from this server, recover \
+         from this one with 'sampan server --force-new-cluster'"
+    )]
+    MajorityGone(String),
 }
 
 impl NoQuorum {
     /// The error for a group whose voters have these names.
-    pub(crate) fn of(names: &[String]) -> Self {
-        Self { servers: names.len(), needed: names.len() / 2 + 1, names: names.join(", ") }
+    pub(crate) fn of(names: &[String], cause: Cause) -> Self {
+        Self { servers: names.len(), needed: names.len() / 2 + 1, names: names.join(", "), cause }
     }
 }
 
@@ -127,7 +145,7 @@ mod tests {
     #[test]
     fn it_is_said_who_must_run() {
         let names = ["a", "b", "c"].map(str::to_owned);
-        let text = NoQuorum::of(&names).to_string();
+        let text = NoQuorum::of(&names, Cause::Electing).to_string();
         assert!(
             text.starts_with("no leader: of 3 servers with a vote 2 must run and reach each other (a, b, c)")
         );

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
 use sampan_store::{Revision, StorageError};
 use tokio::sync::oneshot;
@@ -105,13 +105,8 @@ pub(crate) async fn local_index(core: &Core) -> Result<u64, LocalError> {
     // A leader that was restarted goes on in its old term and does not know yet what it had
     // committed in it: once it has begun to lead, it does.
     core.until_leading().await?;
-    let linearizer = match core.raft.get_read_linearizer(ReadPolicy::LeaseRead).await {
-        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-            core.raft.get_read_linearizer(ReadPolicy::ReadIndex).await
-        }
-        other => other,
-    };
-    match linearizer {
+    // The followers keep a shorter lease than openraft knows of.
+    match core.raft.get_read_linearizer(LinearizerOption::new(Some(core.timing.lease()), true)).await {
         Ok(linearizer) => Ok(linearizer.read_log_id().log_id().index),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
             Err(LocalError::NotLeader { leader: to.leader_id })

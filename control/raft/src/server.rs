@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
 use sampan_transport::{Connection, PeerIdentity, Purpose, Stream};
 use tokio::sync::{Semaphore, mpsc, watch};
 
+use crate::election;
 use crate::forward;
 use crate::level;
 use crate::log::codec;
@@ -21,7 +21,7 @@ use crate::quic;
 use crate::rebuild;
 use crate::snapshot_stream;
 use crate::store::{Core, RaftStore};
-use crate::types::{MemberId, TypeConfig, Vote};
+use crate::types::{MemberId, TypeConfig};
 use crate::volatile_sync;
 use crate::wire::{
     Admit, Append, Appended, Kind, Message, Open, Refusal, Transferred, VoteAnswer, WireError, convert,
@@ -147,7 +147,7 @@ async fn one_call(core: &Arc<Core>, mut link: Link) -> Result<(), PeerError> {
 async fn call(core: &Core, from: MemberId, message: Message) -> Option<Message> {
     Some(match message {
         Message::Append(append) => {
-            core.forward.heard.record(from);
+            election::record_append(core, from, append.vote.term).await;
             Message::Appended(append_once(core, append).await)
         }
         Message::Vote(request) | Message::PreVote(request) if !rebuild::may_vote(core, request.last) => {
@@ -156,20 +156,8 @@ async fn call(core: &Core, from: MemberId, message: Message) -> Option<Message> 
         Message::Transfer(_) if core.log.is_rebuilding() => {
             Message::Transferred(Transferred::Failed { why: REBUILDING.to_owned() })
         }
-        Message::Vote(request) => {
-            let answer = core.raft.vote(convert::raft_vote_request(&request, own_vote(core))).await;
-            Message::Voted(answer.map_or_else(
-                |error| VoteAnswer::Failed { why: error.to_string() },
-                |answer| convert::vote_answer(&answer),
-            ))
-        }
-        Message::PreVote(request) => {
-            let answer = core.raft.pre_vote(convert::raft_vote_request(&request, own_vote(core))).await;
-            Message::Voted(answer.map_or_else(
-                |error| VoteAnswer::Failed { why: error.to_string() },
-                |answer| convert::vote_answer(&answer),
-            ))
-        }
+        Message::Vote(request) => Message::Voted(election::vote(core, &request).await),
+        Message::PreVote(request) => Message::Voted(election::pre_vote(core, &request)),
         Message::Transfer(request) => {
             let answer = core.raft.handle_transfer_leader(convert::raft_transfer(&request)).await;
             Message::Transferred(answer.map_or_else(
@@ -179,10 +167,6 @@ async fn call(core: &Core, from: MemberId, message: Message) -> Option<Message> 
         }
         _ => return None,
     })
-}
-
-fn own_vote(core: &Core) -> Vote {
-    core.raft.metrics().borrow_watched().vote
 }
 
 /// Entries as openraft has them. Entries of a level that this member does not understand are refused:
@@ -214,7 +198,7 @@ async fn appends(core: &Arc<Core>, link: Link) -> Result<(), PeerError> {
     let Link { member, mut outgoing, incoming } = link;
     let input = stream::unfold((incoming, Arc::clone(core)), move |(mut incoming, core)| async move {
         let append = next_append(&core, member, &mut incoming).await?;
-        core.forward.heard.record(member);
+        election::record_append(&core, member, append.vote.leader_id.term).await;
         Some((append, (incoming, core)))
     });
     let mut results = std::pin::pin!(core.raft.stream_append(input));

@@ -241,6 +241,8 @@ async fn install(
     vote: types::Vote,
     snapshot: SnapshotOf<TypeConfig, SnapshotData>,
 ) -> Result<(), SnapshotError> {
+    // The leader counts the response towards its lease.
+    crate::election::record_append(core, vote.leader_id.voted_for, vote.leader_id.term).await;
     let installing = core.raft.install_full_snapshot(vote, snapshot);
     tokio::pin!(installing);
     let done = loop {

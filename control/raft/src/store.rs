@@ -12,6 +12,7 @@ mod unlogged;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -30,7 +31,9 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Timing;
+use crate::contacts::Contacts;
 use crate::directory::Directory;
+use crate::election::Elections;
 use crate::forward::{self, Forwarder};
 use crate::log::Log;
 use crate::machine::{Progress, StateMachine};
@@ -83,6 +86,9 @@ pub(crate) struct Core {
     pub(crate) background: Background,
     pub(crate) directory: Arc<Directory>,
     pub(crate) forward: Forwarder,
+    /// When each member last responded to this one's heartbeats or pre-votes.
+    pub(crate) contacts: Arc<Contacts>,
+    pub(crate) elections: Elections,
     pub(crate) inbox: Inbox,
     pub(crate) reads: Reads,
     pub(crate) changes: Changes,
@@ -254,6 +260,12 @@ impl Core {
             let why = format!("the cluster's level does not support the command \"{}\" yet", command.name());
             return Err(StorageError::Unavailable { why }.into());
         }
+        // openraft accepts entries for longer. Their callers would not learn whether they take effect.
+        if !membership::has_quorum(self) {
+            return Err(LocalError::NotLeader {
+                leader: forward::leader(self).filter(|leader| *leader != self.id),
+            });
+        }
         self.write_aligned(proposal).await
     }
 
@@ -350,6 +362,11 @@ impl RaftStore {
     /// Whether this member has found its device read-only. That lasts until it is opened again.
     pub fn is_read_only(&self) -> bool {
         self.core.machine.is_read_only()
+    }
+
+    /// How long a sync of this member's log usually takes at present; `None` if it has hardly written lately.
+    pub fn sync_time(&self) -> Option<Duration> {
+        self.core.log.sync_time()
     }
 
     /// Why this member's last write to its device has failed, unless that is only full or read-only.

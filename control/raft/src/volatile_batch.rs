@@ -2,7 +2,7 @@
 //!
 //! The leader evaluates them itself and proposes their effects, one proposal at a time: a transaction
 //! must be evaluated against a state that includes all earlier ones. Waiting transactions that touch
-//! different keys share the next proposal, if the group's level has batches; otherwise each has its own.
+//! different keys share the next proposal.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -93,6 +93,7 @@ pub(crate) async fn run(core: &Core, txn: Txn) -> Outcome {
 
 async fn turns(core: Arc<Core>) {
     loop {
+        // A new or restored group has the oldest level until its first rise.
         let most = if core.level() >= Level::BATCHES { MAX_BATCH_TXNS } else { 1 };
         let Some(turn) = core.volatile_turns.take(most) else { return };
         one(&core, turn).await;

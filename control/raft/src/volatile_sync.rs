@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use sampan_store::{Command, CopyOf, Level, StorageError};
+use sampan_store::{Command, CopyOf, StorageError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::forward;
@@ -115,11 +115,6 @@ async fn reset(core: &Core, asked: FetchOutcome) {
     if asked == FetchOutcome::Incomplete {
         tracing::warn!("no reachable member has the leases and events; they were reset");
     }
-    if core.level() < Level::LOSSES {
-        // Members that are older than the command go on with what their leader has.
-        core.machine.settle_volatile();
-        return;
-    }
     if let Err(error) = core.write(Command::Lost).await {
         // It is tried again, here or by the next leader.
         tracing::debug!(?error, "failed to reset the leases and events");
@@ -212,19 +207,13 @@ async fn adopt(core: &Core, frames: Arc<[Bytes]>, copy: CopyOf) -> Result<(), St
 /// Gives this member's copy to another one.
 pub(crate) async fn serve(core: &Arc<Core>, mut link: Link) -> Result<(), PeerError> {
     let Message::VolatileAsk = link.expect(STALL).await? else { return Err(unexpected_message(&link)) };
-    let with_revision = core.level() >= Level::LOSSES;
     let Some(copy) = core.machine.begin_copy() else {
-        if with_revision {
-            link.send(Message::VolatileNone, STALL).await?;
-            link.outgoing.finish().await;
-            return Ok(());
-        }
-        return Err(PeerError::broken(link.member, "this member has no copy of the in-memory keys yet"));
+        link.send(Message::VolatileNone, STALL).await?;
+        link.outgoing.finish().await;
+        return Ok(());
     };
     let begin = match copy {
-        CopyOf { applied, revision: Some(revision) } if with_revision => {
-            Message::VolatileCopy { applied, revision }
-        }
+        CopyOf { applied, revision: Some(revision) } => Message::VolatileCopy { applied, revision },
         CopyOf { applied, .. } => Message::VolatileBegin { applied },
     };
     link.send(begin, STALL).await?;

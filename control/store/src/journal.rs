@@ -112,7 +112,16 @@ impl Journal {
     pub fn write(&self, mut changes: Vec<Change>) -> io::Result<()> {
         let mut state = self.state.lock();
         state.open_if_present(&self.directory)?;
-        changes.retain(|change| state.values.get(&change.key) != change.value.as_ref());
+        // A change that restores the stored value has an effect if an earlier one of the batch has changed it.
+        let mut changed = std::collections::BTreeSet::new();
+        changes.retain(|change| {
+            let has_effect =
+                changed.contains(&change.key) || state.values.get(&change.key) != change.value.as_ref();
+            if has_effect {
+                changed.insert(change.key.clone());
+            }
+            has_effect
+        });
         if changes.is_empty() {
             return Ok(());
         }
@@ -285,6 +294,14 @@ mod tests {
     fn segments(directory: &Path) -> Vec<PathBuf> {
         let files = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
         files.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).collect()
+    }
+
+    #[test]
+    fn the_last_change_of_a_key_in_a_batch_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let journal = Journal::new(root.path().to_owned());
+        journal.write(vec![Change::set("a".to_owned(), "1"), Change::remove("a".to_owned())]).unwrap();
+        assert_eq!(journal.get("a").unwrap(), None);
     }
 
     #[test]

@@ -14,11 +14,11 @@ pub struct Level(u16);
 
 /// The versions that brought a new level, the oldest first: level 1, level 2, …
 const VERSIONS: [&str; 3] = ["0.2", "0.3", "0.4"];
-/// The later versions, which have the newest level too.
-const LATER_VERSIONS: [&str; 4] = ["0.5", "0.6", "0.7", "0.8"];
+/// The versions that have the newest level.
+const CURRENT_VERSIONS: [&str; 5] = ["0.4", "0.5", "0.6", "0.7", "0.8"];
 
 impl Level {
-    /// The oldest level that this build still speaks.
+    /// The level of a new group, and the oldest one whose directories open.
     pub const OLDEST: Self = Self(1);
     /// Batches of changes to what is kept in memory only; [`crate::Command::Level`] itself.
     pub const BATCHES: Self = Self(2);
@@ -72,7 +72,7 @@ impl fmt::Display for Level {
 
 /// A version that this build cannot behave as.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid version {given:?}: this build can emulate {}, {}", VERSIONS.join(", "), LATER_VERSIONS.join(", "))]
+#[error("invalid version {given:?}: this build can emulate {}", CURRENT_VERSIONS.join(", "))]
 pub struct UnknownVersion {
     given: String,
 }
@@ -80,14 +80,10 @@ pub struct UnknownVersion {
 impl FromStr for Level {
     type Err = UnknownVersion;
 
-    /// The level of a version such as `0.2`.
+    /// The level of a version such as `0.7`. Directories of lower levels open, but no group stays there.
     fn from_str(text: &str) -> Result<Self, UnknownVersion> {
-        if LATER_VERSIONS.contains(&text) {
-            return Ok(Self::NEWEST);
-        }
-        let place = VERSIONS.iter().position(|version| *version == text);
-        let number = place.and_then(|place| u16::try_from(place + 1).ok());
-        number.map(Self).ok_or_else(|| UnknownVersion { given: text.to_owned() })
+        let is_current = CURRENT_VERSIONS.contains(&text);
+        is_current.then_some(Self::NEWEST).ok_or_else(|| UnknownVersion { given: text.to_owned() })
     }
 }
 
@@ -100,17 +96,13 @@ mod tests {
         assert_eq!(VERSIONS.len(), usize::from(Level::NEWEST.number()));
         for number in 1..=Level::NEWEST.number() {
             let level = Level::of_number(number);
-            assert_eq!(level.version().unwrap().parse(), Ok(level));
             assert_eq!(Level::of_format(level.format()), level);
         }
         assert_eq!(Level::of_format(1), Level::OLDEST, "0.1.0 knew no groups");
         assert_eq!(Level::of_number(0), Level::OLDEST);
         assert_eq!(Level::of_number(9).version(), None);
-        let error = "0.1".parse::<Level>().unwrap_err().to_string();
-        assert_eq!(
-            error,
-            "invalid version \"0.1\": this build can emulate 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8"
-        );
+        let error = "0.3".parse::<Level>().unwrap_err().to_string();
+        assert_eq!(error, "invalid version \"0.3\": this build can emulate 0.4, 0.5, 0.6, 0.7, 0.8");
         let own = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
         assert_eq!(own.parse(), Ok(Level::NEWEST));
     }

@@ -59,3 +59,6 @@ pub use types::{
 };
 pub use urgency::{Classifier, Urgency, is_reproducible, reproducible};
 pub use volatile::CopyOf;
+
+/// The prefix of the keys that renew the etcd API's leases. Every server keeps them in memory only, also one without that API.
+pub const LEASE_RENEWALS: &str = "/sampan/renewals/";

@@ -213,20 +213,6 @@ impl Core {
         revision
     }
 
-    /// Treats the volatile keys that this member has as complete. Leaders did so that could not have the
-    /// group reset them.
-    pub(crate) fn settle_volatile(&self) {
-        {
-            let mut state = self.state.write();
-            if state.known.lacks.is_none() {
-                return;
-            }
-            let layer = std::mem::take(&mut state.volatile);
-            state.begin_volatile(layer);
-        }
-        self.publish_missing();
-    }
-
     /// What a copy that begins now will hold; `None` where this member lacks some of the keys itself.
     pub(crate) fn begin_copy(&self) -> Option<CopyOf> {
         let state = self.state.read();

@@ -285,8 +285,10 @@ impl Writer {
         }
         let mut failures = Failures::default();
         loop {
+            let began = Instant::now();
             match self.append_chunks() {
                 Ok(()) => {
+                    shared.sync_times.lock().record(Instant::now(), began.elapsed());
                     if std::mem::take(&mut self.has_error) {
                         tracing::info!("the store's log can be written again");
                         self.record_error(None);

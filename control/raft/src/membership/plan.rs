@@ -46,6 +46,11 @@ impl View {
         let matched = metrics.replication.iter().flatten();
         let heartbeats = metrics.heartbeat.iter().flatten();
         let heard = heartbeats.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < SILENT));
+        // The response to a heartbeat may be on its way, or wait for the member's disk.
+        let responsive = membership
+            .nodes()
+            .map(|(id, _)| *id)
+            .filter(|id| core.contacts.silence(*id).is_some_and(|silence| silence < SILENT));
         Self {
             me: core.id,
             members: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
@@ -55,7 +60,7 @@ impl View {
             settled: in_all(membership.get_joint_config()),
             last: metrics.last_log_index.map_or(0, |index| index + 1),
             matched: matched.map(|(id, log)| (*id, log.as_ref().map_or(0, |log| log.index + 1))).collect(),
-            reachable: heard.map(|(id, _)| *id).chain([core.id]).collect(),
+            reachable: heard.map(|(id, _)| *id).chain(responsive).chain([core.id]).collect(),
         }
     }
 

@@ -17,7 +17,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Core, Leadership, RaftStore, keeper, leadership};
 use crate::config::{self, OpenError, RaftConfig, Start};
+use crate::contacts::Contacts;
 use crate::directory::Directory;
+use crate::election::{self, Elections};
 use crate::forward::Forwarder;
 use crate::level;
 use crate::log::codec::membership_from;
@@ -131,7 +133,13 @@ impl RaftStore {
             let state_machine =
                 StateMachine::new(id, Arc::clone(&machine), log.clone(), Arc::clone(&directory));
             let progress = state_machine.progress();
-            let network = Network::new(Arc::clone(&directory), Arc::clone(&peers), &config.store);
+            let contacts = Arc::new(Contacts::default());
+            let network = Network::new(
+                Arc::clone(&directory),
+                Arc::clone(&peers),
+                Arc::clone(&contacts),
+                &config.store,
+            );
             let raft = openraft::Raft::new(id, options, network, log.clone(), state_machine)
                 .await
                 .map_err(|error| OpenError::Start { why: error.to_string() })?;
@@ -144,6 +152,8 @@ impl RaftStore {
                 background: config.store.background,
                 forward: Forwarder::new(Arc::clone(&directory), peers),
                 directory,
+                contacts,
+                elections: Elections::new(config.timing),
                 inbox: Inbox::default(),
                 reads: Reads::default(),
                 changes: Changes::default(),
@@ -172,6 +182,7 @@ impl RaftStore {
         self.tasks.lock().extend([
             sampan_util::spawn(follow),
             sampan_util::spawn(leadership::follow(Arc::clone(core))),
+            sampan_util::spawn(election::run(Arc::clone(core))),
             sampan_util::spawn(pacemaker::run(Arc::clone(core))),
             sampan_util::spawn(keeper::purge(Arc::clone(core))),
             sampan_util::spawn(keeper::forget(Arc::clone(core))),

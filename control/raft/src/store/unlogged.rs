@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use sampan_store::{Applied, Command, Level, StorageError};
+use sampan_store::{Applied, Command, StorageError};
 use tokio::sync::RwLock;
 
 use super::{Core, LocalError};
@@ -101,10 +101,8 @@ impl Core {
             let _alone = self.gate.lock.write().await;
             self.realign().await?;
         }
-        if self.level() >= Level::LOSSES {
-            // The log has no trace of the unlogged volatile keys, so the newcomer would not know that it lacks them.
-            self.write(Command::Lost).await?;
-        }
+        // The log has no trace of the unlogged volatile keys, so the newcomer would not know that it lacks them.
+        self.write(Command::Lost).await?;
         self.gate.was_used.store(false, Ordering::SeqCst);
         Ok(())
     }

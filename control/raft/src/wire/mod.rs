@@ -86,7 +86,6 @@ mod tests {
         // A protocol that only changes the connections of nodes has no level.
         assert_eq!(version_for_protocol(sampan_transport::PROTOCOL), Some(WIRE_NEWEST));
         assert_eq!(WIRE_OLDEST, sampan_store::Level::OLDEST.number());
-        assert_eq!(u32::from(WIRE_OLDEST), sampan_transport::PROTOCOL_OLDEST);
     }
 
     #[test]

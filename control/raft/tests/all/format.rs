@@ -139,16 +139,16 @@ fn format_of(dir: &Path) -> String {
 }
 
 #[tokio::test]
-async fn a_directory_of_a_group_of_0_2_opens_with_what_it_held_stays_one_and_goes_on() {
-    opens_stays_and_goes_on("format-2", Level::OLDEST).await;
+async fn a_directory_of_a_group_of_0_2_opens_with_what_it_held_and_rises() {
+    opens_and_rises("format-2").await;
 }
 
 #[tokio::test]
-async fn a_directory_of_a_group_of_0_3_opens_with_what_it_held_stays_one_and_goes_on() {
-    opens_stays_and_goes_on("format-3", Level::BATCHES).await;
+async fn a_directory_of_a_group_of_0_3_opens_with_what_it_held_and_rises() {
+    opens_and_rises("format-3").await;
 }
 
-async fn opens_stays_and_goes_on(format: &str, level: Level) {
+async fn opens_and_rises(format: &str) {
     let dir = tempfile::tempdir().unwrap();
     copy(&released(format), dir.path());
     // The rest of the segment, which is but zeros, is not kept.
@@ -160,32 +160,21 @@ async fn opens_stays_and_goes_on(format: &str, level: Level) {
     let ["revision", revision, "compacted", compacted, "cluster", cluster, "member", id] = words[..] else {
         panic!("{counters}")
     };
-    let written = format_of(dir.path());
     let (config, member) = (config_of_group(dir.path()), founder(id));
-
-    // As the version that wrote it: any number of times, and it stays what it was.
-    for _ in 0..2 {
-        let store = open_group(&config, &member, level).await;
-        assert_eq!(content_with_leases(&*store).await, expected);
-        assert!(store.revision().0 >= revision.parse().unwrap(), "revisions never go back");
-        assert_eq!(store.stats().compacted.to_string(), compacted);
-        assert_eq!(store.cluster_id().to_string(), cluster);
-        let members = store.members();
-        let [only] = &members[..] else { panic!("{members:?}") };
-        assert!(only.voter && only.leader);
-        let known = &only.member;
-        assert_eq!((known.id, &known.name, &known.addresses), (member.id, &member.name, &member.addresses));
-        assert_eq!(known.key[..8], member.id.to_be_bytes(), "its id is that of its key");
-        assert_eq!(store.level(), level);
-        store.close().await.unwrap();
-        assert_eq!(format_of(dir.path()), written);
-    }
 
     let store = open_group(&config, &member, Level::NEWEST).await;
     while store.level() != Level::NEWEST {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(content_with_leases(&*store).await, expected);
+    assert!(store.revision().0 >= revision.parse().unwrap(), "revisions never go back");
+    assert_eq!(store.stats().compacted.to_string(), compacted);
+    let members = store.members();
+    let [only] = &members[..] else { panic!("{members:?}") };
+    assert!(only.voter && only.leader);
+    let known = &only.member;
+    assert_eq!((known.id, &known.name, &known.addresses), (member.id, &member.name, &member.addresses));
+    assert_eq!(known.key[..8], member.id.to_be_bytes(), "its id is that of its key");
     store.close().await.unwrap();
     assert_eq!(format_of(dir.path()), NEWEST);
     let store = open_group(&config, &member, Level::NEWEST).await;

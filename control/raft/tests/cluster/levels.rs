@@ -246,51 +246,46 @@ async fn leases(cluster: &Cluster, count: usize) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_leases_share_entries_once_the_group_knows_how_and_every_watch_sees_each() {
+async fn many_leases_share_entries_and_every_watch_sees_each() {
     const COUNT: usize = 300;
-    for (level, most) in [(old(), u64::MAX), (new(), COUNT as u64 / 2)] {
-        let mut cluster = Cluster::at(level, 3).await;
-        reaches(&cluster, level, &[0, 1, 2]).await;
-        let from = cluster.store(0).revision();
-        let mut watches = Vec::new();
-        for number in 0..3 {
-            let store = cluster.store(number);
-            eventually("it has caught up", || async { store.revision() >= from }).await;
-            let request = WatchRequest {
-                start: "/leases/".into(),
-                end: Some("/leases0".into()),
-                from: Revision(from.0 + 1),
-            };
-            watches.push(store.watch(request).await.unwrap());
-        }
-        let entries = leases(&cluster, COUNT).await;
-        assert!(entries <= most, "{entries} entries for {COUNT} leases at {level}");
-        if level == old() {
-            assert_eq!(entries, COUNT as u64);
-        }
-        for watch in &mut watches {
-            let (mut seen, mut last) = (0, 0);
-            while seen < COUNT {
-                for event in watch.next().await.unwrap().unwrap().events {
-                    let WatchEvent::Put { kv, .. } = event else { panic!("{event:?}") };
-                    let revision = kv.mod_revision.0;
-                    assert!(revision > last, "in order");
-                    (seen, last) = (seen + 1, revision);
-                }
+    let mut cluster = Cluster::of(3).await;
+    reaches(&cluster, new(), &[0, 1, 2]).await;
+    let from = cluster.store(0).revision();
+    let mut watches = Vec::new();
+    for number in 0..3 {
+        let store = cluster.store(number);
+        eventually("it has caught up", || async { store.revision() >= from }).await;
+        let request = WatchRequest {
+            start: "/leases/".into(),
+            end: Some("/leases0".into()),
+            from: Revision(from.0 + 1),
+        };
+        watches.push(store.watch(request).await.unwrap());
+    }
+    let entries = leases(&cluster, COUNT).await;
+    assert!(entries <= COUNT as u64 / 2, "{entries} entries for {COUNT} leases");
+    for watch in &mut watches {
+        let (mut seen, mut last) = (0, 0);
+        while seen < COUNT {
+            for event in watch.next().await.unwrap().unwrap().events {
+                let WatchEvent::Put { kv, .. } = event else { panic!("{event:?}") };
+                let revision = kv.mod_revision.0;
+                assert!(revision > last, "in order");
+                (seen, last) = (seen + 1, revision);
             }
         }
-        // All members have the same state after a restart, when only placeholders are left on disk.
-        let revision = cluster.store(0).revision();
-        cluster.crash(1).await;
-        cluster.restart(1).await;
-        assert_eq!(get(&*cluster.store(1), "/leases/7").await.as_deref(), Some("v"));
-        put_surely(&*cluster.store(1), "/k", "v").await;
-        let all: Vec<_> = (0..3).map(|number| cluster.store(number)).collect();
-        eventually("revisions are the same everywhere", || async {
-            all[0].revision() > revision && all.iter().all(|store| store.revision() == all[0].revision())
-        })
-        .await;
-        drop(all);
-        cluster.end().await;
     }
+    // All members have the same state after a restart, when only placeholders are left on disk.
+    let revision = cluster.store(0).revision();
+    cluster.crash(1).await;
+    cluster.restart(1).await;
+    assert_eq!(get(&*cluster.store(1), "/leases/7").await.as_deref(), Some("v"));
+    put_surely(&*cluster.store(1), "/k", "v").await;
+    let all: Vec<_> = (0..3).map(|number| cluster.store(number)).collect();
+    eventually("revisions are the same everywhere", || async {
+        all[0].revision() > revision && all.iter().all(|store| store.revision() == all[0].revision())
+    })
+    .await;
+    drop(all);
+    cluster.end().await;
 }

@@ -37,7 +37,8 @@ struct State {
     /// Whether the power fails with it.
     cut: bool,
     /// How long a sync of the log takes at most, in milliseconds.
-    slow: u64,
+    /// How many milliseconds a sync takes, least and most.
+    slow: (u64, u64),
     rng: StdRng,
 }
 
@@ -53,7 +54,8 @@ impl SimDisk {
     /// A disk on which nothing was written yet.
     pub(crate) fn new(counts: Counts, seed: u64) -> Self {
         let (unsynced, rng) = (BTreeMap::new(), StdRng::seed_from_u64(seed));
-        let state = State { unsynced, full: false, failed: false, fails_in: None, cut: false, slow: 0, rng };
+        let state =
+            State { unsynced, full: false, failed: false, fails_in: None, cut: false, slow: (0, 0), rng };
         Self { state: Mutex::new(state), counts }
     }
 
@@ -64,8 +66,8 @@ impl SimDisk {
     }
 
     /// From now on a sync of the log takes up to so many milliseconds.
-    pub(crate) fn set_slow(&self, most: u64) {
-        self.state.lock().slow = most;
+    pub(crate) fn set_slow(&self, least: u64, most: u64) {
+        self.state.lock().slow = (least, most);
     }
 
     /// From now on there is no space left, or there is again.
@@ -108,7 +110,7 @@ impl SimDisk {
     pub(crate) fn calm(&self) {
         let mut state = self.state.lock();
         state.full = false;
-        state.slow = 0;
+        state.slow = (0, 0);
         if !state.failed {
             state.fails_in = None;
         }
@@ -243,12 +245,12 @@ impl DiskFaults for SimDisk {
 
     fn delay(&self) -> Duration {
         let mut state = self.state.lock();
-        if state.slow == 0 {
+        let (least, most) = state.slow;
+        if most == 0 {
             return Duration::ZERO;
         }
         self.counts.note(Happened::SlowSync);
-        let most = state.slow;
-        Duration::from_millis(state.rng.random_range(0..=most))
+        Duration::from_millis(state.rng.random_range(least..=most))
     }
 }
 

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use rand::RngExt as _;
+
 use crate::clients;
 use crate::committed::Home;
 use crate::history::{Action, Done, Outcome, Step, key};
 use crate::linear::Timed;
 use crate::oracle::{Listing, Observation, Summary};
-use crate::sim::{CLIENT_TIMEOUT, Sim, WHOLE_WITHIN, Watcher};
+use crate::sim::{CLIENT_TIMEOUT, PEACE, Sim, WHOLE_WITHIN, Watcher};
 
 impl Sim {
     /// Ends all faults.
@@ -29,6 +31,44 @@ impl Sim {
             }
             self.start(index);
         }
+    }
+
+    /// With slow disks and links, a new leader follows the death of the present one, or a power cut of all, and stays.
+    pub(crate) fn elect_on_slow_machines(&mut self) -> Result<(), String> {
+        // The members must have each other's keys in memory.
+        let calm = self.now + PEACE;
+        self.until(WHOLE_WITHIN, "there is no leader", |sim| sim.now > calm && sim.leader().is_some())?;
+        let one_way = [2, 2, 100, 300][self.rng.random_range(0..4)];
+        self.net.lock().weather.latency = (one_way, one_way);
+        let mut slowest = 0;
+        let is_uniform = self.rng.random_range(0..2) == 0;
+        let mut sync = 0;
+        for index in 0..self.hosts.len() {
+            if index == 0 || !is_uniform {
+                sync = [0, 150, 700, 2_000][self.rng.random_range(0..4)];
+            }
+            slowest = slowest.max(sync);
+            self.hosts[index].disk.set_slow(sync, sync);
+        }
+        self.note(format_args!("syncs take up to {slowest} ms, and messages {one_way} ms"));
+
+        self.healed = false;
+        if self.plan.gentle || self.rng.random_range(0..2) == 0 {
+            self.leader().into_iter().for_each(|leader| self.kill(leader, true));
+        } else {
+            (0..self.hosts.len()).for_each(|index| self.kill(index, true));
+            (0..self.hosts.len()).for_each(|index| self.start(index));
+        }
+        let within = 3_000 + 8 * slowest + 24 * one_way;
+        self.until(within, "slow machines elect no leader", |sim| sim.leader().is_some())?;
+        let leader = self.leader();
+        let end = self.now + 3_000;
+        self.until(WHOLE_WITHIN, "time stood still", |sim| sim.now > end)?;
+        if self.leader() != leader {
+            return Err(format!("slow machines do not keep their leader; {}", self.status()));
+        }
+        self.heal();
+        self.probe()
     }
 
     /// Every member takes a write now.

@@ -32,7 +32,7 @@ pub(crate) enum Event {
     /// The power fails at the so-manieth operation on the disk from now on, between a write and its
     /// sync.
     PowerCut(usize, u64),
-    /// Syncs take up to so many milliseconds.
+    /// Syncs take up to so many milliseconds. The longest are a card's stalls.
     DiskSlow(usize, u64),
     ClockJump(usize, i64),
     Transfer(Option<usize>),
@@ -146,7 +146,7 @@ impl Plan {
             11 => Event::ClockJump(host, rng.random_range(-400_000_000..400_000_000)),
             12 => Event::Transfer((rng.random_range(0..2) == 0).then_some(host)),
             13 => Event::Compact(rng.random_range(0..60)),
-            14 => Event::DiskSlow(host, [0, 10, 50, 300][rng.random_range(0..4)]),
+            14 => Event::DiskSlow(host, [0, 10, 50, 300, 6_000][rng.random_range(0..5)]),
             15 => Event::Backup(host),
             _ if rng.random_range(0..3) == 0 => Event::Replace(host),
             _ => Event::Close(host),

@@ -215,7 +215,7 @@ pub(crate) fn apply(sim: &mut Sim, event: Event) {
                 sim.hosts[host].disk.cut_in(after);
             }
         }
-        Event::DiskSlow(host, most) => sim.hosts[host].disk.set_slow(most),
+        Event::DiskSlow(host, most) => sim.hosts[host].disk.set_slow(0, most),
         Event::Transfer(to) => administer(sim, Purpose::Transfer, move |store, ids| async move {
             let to = to.and_then(|to| ids.get(to).copied());
             store.transfer_leadership(to).await.map_err(|error| chain(&error))

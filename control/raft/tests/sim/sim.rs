@@ -184,6 +184,9 @@ impl Sim {
             sim.clients.iter().all(|client| client.waits.is_none())
         })?;
         self.probe()?;
+        if self.hosts.len() > 1 && self.rng.random_range(0..2) == 0 {
+            self.elect_on_slow_machines()?;
+        }
         self.last_lists()?;
         self.watchers_catch_up()?;
         self.verify()

@@ -65,11 +65,4 @@ impl Machine {
         let _writer = self.shared.writer.lock();
         self.shared.core.adopt_volatile(rows, copy)
     }
-
-    /// Treats the volatile rows that this member has as complete: it leads a group at level 2 or before,
-    /// and no member can give it more.
-    pub fn settle_volatile(&self) {
-        let _writer = self.shared.writer.lock();
-        self.shared.core.settle_volatile();
-    }
 }

@@ -234,16 +234,6 @@ async fn a_restarted_member_lacks_changes_that_the_log_does_not_show() {
 }
 
 #[tokio::test]
-async fn a_leader_of_an_older_group_treats_its_own_keys_as_complete() {
-    let (from, to, _dirs) = two().await;
-    kept_and_lost(&from, &to, 1, &put(&from, "/v/a", b"1"));
-    both([&from, &to], 2, &put(&from, "/v/b", b"1"));
-    to.settle_volatile();
-    assert_eq!(keys(all(&to).await), ["/v/b"]);
-    assert!(!refuses(&to).await);
-}
-
-#[tokio::test]
 async fn history_in_memory_is_bounded_between_compactions() {
     let (machine, _, _dirs) = two().await;
     for at in 1..=10_000 {
