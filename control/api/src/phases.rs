@@ -120,8 +120,6 @@ pub enum ReleaseReason {
     NotReady,
     /// The API has refused an object of a rollback or a repair.
     ObjectSkipped,
-    /// Nodes run a sampan that cannot get images from the servers.
-    OutdatedNodes,
     /// An update begins.
     Preparing,
     /// A version is ready.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
+use sampan_util::json::text;
 use serde_json::{Map, Value};
 
 use crate::defaults;
@@ -243,10 +244,6 @@ pub fn missing_requests<'a>(
         }
     }
     missing
-}
-
-fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 fn number(value: &Value, name: &str) -> i64 {

@@ -142,6 +142,7 @@ impl Inspection {
             if let Some(site) = site {
                 problem.site.clone_from(site);
             }
+            pods::mention_cordon(&self, problem);
         }
         let offline_sites = nodes::offline_sites(&self.nodes);
         found.retain(|(problem, relation)| {

@@ -23,4 +23,4 @@ pub use inspection::{Inspection, problems};
 pub use machine::{Machine, Trouble};
 pub use problem::{ObjectName, Problem, Severity};
 pub use rules::backups::PASSPHRASE_FETCHED;
-pub use rules::credentials::TLS_SECRETS;
+pub use rules::credentials::{ACME_ERROR, TLS_SECRETS};

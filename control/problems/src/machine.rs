@@ -14,12 +14,16 @@ pub enum Trouble {
     PodsMissing,
     /// A file in a server's directory of manifests cannot be applied.
     ManifestNotApplied,
+    /// An ended container still holds a unit of an embedding program's interface.
+    InterfaceHeld,
     /// A file is damaged, and cannot be repaired.
     DataDamaged,
     /// A file was damaged, and is repaired.
     DataRepaired,
     /// A server does not respond to the leader.
     ServerUnreachable,
+    /// A server's disk takes long for a sync.
+    SlowDisk,
     /// The objects are near the database's quota.
     DatabaseNearQuota,
     /// Few subnets are left for new nodes.

@@ -275,3 +275,24 @@ fn a_node_port_conflicts_only_where_two_services_meet() {
         assert_eq!(listed(&[site(), namespace, service("shop"), service("b")]), expected);
     }
 }
+
+#[test]
+fn a_cure_fits_its_cause() {
+    let cure = |objects: &[Value]| problems(objects, now()).remove(0).cure;
+    let mut waiting = pod("p", "Pending", &[("PodScheduled", "False")]);
+    waiting["spec"] = json!({});
+    for (site_of_node, is_cordoned, is_named) in
+        [("graz", true, true), ("graz", false, false), ("oslo", true, false)]
+    {
+        let mut node = node("a", site_of_node, &[("Ready", "True")]);
+        node["spec"] = json!({"unschedulable": is_cordoned});
+        let cure = cure(&[waiting.clone(), node, site()]);
+        assert_eq!(cure.contains("'kubectl uncordon a'"), is_named, "{cure}");
+    }
+    for (destination, word) in [("s3://backups", "bucket"), ("/mnt/backups", "directory")] {
+        let ready = json!({"type": "Ready", "status": "False", "reason": "Failed"});
+        let status = json!({"destination": destination, "conditions": [ready]});
+        let cure = cure(&[object("SnapshotSchedule", "s", json!({}), status)]);
+        assert!(cure.contains(word) && cure.contains("bucket") != cure.contains("directory"), "{cure}");
+    }
+}

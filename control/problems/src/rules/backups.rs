@@ -59,10 +59,15 @@ fn outcome(inspection: &mut Inspection, schedule: &Value) {
                 "has failed",
                 "free space there, or use a larger disk; it is tried again by itself",
             ),
+            SnapshotReason::Failed | SnapshotReason::Saved if destination.starts_with("s3://") => (
+                "BackupFailing",
+                "has failed",
+                "check the link, the bucket and its keys; it is tried again by itself",
+            ),
             SnapshotReason::Failed | SnapshotReason::Saved => (
                 "BackupFailing",
                 "has failed",
-                "check the destination, and the link and the keys of a bucket; it is tried again by itself",
+                "check that the directory's disk works, and that the server's user may write there; it is tried again by itself",
             ),
         };
         (reason, transition(ready), format!("{what}: {}", text(ready, "/message")), cure)

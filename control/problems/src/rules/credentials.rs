@@ -14,6 +14,8 @@ use crate::{Inspection, ObjectName, Problem};
 
 /// The field selector of the Secrets that have a rule.
 pub const TLS_SECRETS: &str = "type=kubernetes.io/tls";
+/// The annotation of a Secret with the reason why ACME has not issued or renewed its certificate.
+pub const ACME_ERROR: &str = "sampan.dev/acme-error";
 /// The longest notice.
 const NOTICE: SignedDuration = SignedDuration::from_hours(30 * 24);
 
@@ -23,6 +25,16 @@ fn notice(begin: Timestamp, end: Timestamp) -> Timestamp {
 }
 
 pub(crate) fn secret(inspection: &mut Inspection, secret: &Value) {
+    let annotations = secret.pointer("/metadata/annotations");
+    if let Some(why) = annotations.and_then(|all| all.get(ACME_ERROR)?.as_str()) {
+        let message = format!("ACME has not issued or renewed its certificate: {why}");
+        let cure =
+            "correct the cause; a change of the Secret acme in kube-system starts another attempt at once"
+                .to_owned();
+        inspection
+            .report(problem(name_of(secret), Warning, "CertificateNotIssued", message, cure), Relation::None);
+    }
+
     let pem = STANDARD.decode(text(secret, "/data/tls.crt")).unwrap_or_default();
     let Ok((begin, end)) = sampan_pki::validity(&String::from_utf8_lossy(&pem)) else { return };
     let since = notice(begin, end);

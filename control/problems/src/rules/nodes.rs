@@ -21,19 +21,24 @@ pub(crate) struct NodeFacts {
     pub(crate) site: Option<String>,
     /// Whether it reports, ready or not.
     pub(crate) is_online: bool,
+    /// Whether it takes no new pods.
+    pub(crate) is_cordoned: bool,
     /// Whether it keeps its pods while it is offline.
     pub(crate) is_autonomous: bool,
     /// When its condition `Ready` last changed.
     pub(crate) since: Option<Timestamp>,
 }
 
-/// The severity and the cure of a condition.
-fn judge(condition: &str) -> (Severity, &'static str) {
-    match condition {
+/// The severity and the cure of a condition of sampan's own.
+fn judge(condition: &str) -> Option<(Severity, &'static str)> {
+    Some(match condition {
         "NotServing" => (NotReady, "if this lasts, the service's log has the cause"),
         "Disconnected" => (NotReady, "check the link and the servers; the pods run on meanwhile"),
         "PodsMissing" => (NotReady, "the workload's events and the service's log have the cause"),
         "ManifestNotApplied" => (NotReady, "correct the file; the service's log has its errors"),
+        "InterfaceHeld" => {
+            (Failed, "check the device behind that interface, and restart the machine if it stays stuck")
+        }
         "DataDamaged" => (Failed, "do what the message says, and consider replacing the card or disk"),
         "ReadonlyFilesystem" => {
             (Failed, "check the file system or replace the disk, and restart the machine")
@@ -55,15 +60,19 @@ fn judge(condition: &str) -> (Severity, &'static str) {
         ),
         "ClockUnset" | "ClockSkew" => (Warning, "set that machine's clock, best by NTP"),
         "DataCap" => (Warning, "wait for the next month, or raise the Node's annotation sampan.dev/data-cap"),
-        "ServerUnreachable" => {
-            (Warning, "start it; if it is gone for good, run 'sampan member remove' and add another")
+        "ServerUnreachable" => (
+            Warning,
+            "start it, or check its network; if it is gone for good, run 'sampan member remove' and add another",
+        ),
+        "SlowDisk" => {
+            (Warning, "put the data directory on a faster card or disk, or keep other writers off it")
         }
         "DatabaseNearQuota" => (Warning, "delete objects, or raise --quota-backend-bytes"),
         "PodAddressesRunningOut" => {
             (Warning, "remove nodes that are gone, or add a range with --extra-cluster-cidr")
         }
-        _ => (Warning, FOREIGN_CURE),
-    }
+        _ => return None,
+    })
 }
 
 pub(crate) fn node(inspection: &mut Inspection, node: &Value) {
@@ -73,6 +82,7 @@ pub(crate) fn node(inspection: &mut Inspection, node: &Value) {
     let facts = NodeFacts {
         site: site_of(node).map(str::to_owned),
         is_online: matches!(text(ready, "/status"), "True" | "False"),
+        is_cordoned: node.pointer("/spec/unschedulable") == Some(&Value::Bool(true)),
         is_autonomous: autonomy.is_some_and(|autonomy| autonomy != Autonomy::For(Duration::ZERO)),
         since: transition(ready),
     };
@@ -96,7 +106,7 @@ pub(crate) fn node(inspection: &mut Inspection, node: &Value) {
     }
     for problem in conditions(node) {
         // Other programs, such as the node problem detector, report only to the API.
-        let relation = if problem.cure == FOREIGN_CURE { Relation::None } else { Relation::Condition };
+        let relation = if judge(&problem.reason).is_some() { Relation::Condition } else { Relation::None };
         inspection.report(problem, relation);
     }
 }
@@ -114,7 +124,7 @@ fn conditions(object: &Value) -> impl Iterator<Item = Problem> {
     let holds = |one: &&Value| text(one, "/type") != "Ready" && text(one, "/status") == "True";
     items(object, "/status/conditions").iter().filter(holds).map(|condition| {
         let reason = text(condition, "/type");
-        let (severity, cure) = judge(reason);
+        let (severity, cure) = judge(reason).unwrap_or((Warning, FOREIGN_CURE));
         let message = match text(condition, "/message") {
             "" => format!("it has {reason}"),
             message => message.to_owned(),

@@ -14,6 +14,8 @@ use crate::{Inspection, Problem, Severity};
 
 /// The reason of a pod that is not ready only because a broker, a device or a database is away.
 const WAITING_FOR_PEER: &str = "WaitingForPeer";
+/// The reason of a pod that has no node.
+const UNSCHEDULABLE: &str = "Unschedulable";
 /// How long the pod of a Job may take to start. Each run would be a problem for a moment otherwise.
 const START_OF_RUN: SignedDuration = SignedDuration::from_mins(5);
 
@@ -26,7 +28,7 @@ pub(crate) fn pod(inspection: &mut Inspection, pod: &Value) {
         "PodProblem" | WAITING_FOR_PEER => {
             "do what the message says; it ends when the program clears it".to_owned()
         }
-        "Unschedulable" => "give it a node with what the message names, or let it ask for less".to_owned(),
+        UNSCHEDULABLE => "give it a node with what the message names, or let it ask for less".to_owned(),
         "VolumeUnavailable" => {
             "provide what the message names; 'sampan snapshot restore --claim' brings back lost data"
                 .to_owned()
@@ -53,6 +55,21 @@ pub(crate) fn pod(inspection: &mut Inspection, pod: &Value) {
     inspection.report(found, Relation::Runs);
 }
 
+/// Adds to the cure of a pod without a node that a node of its site is cordoned, as it is after a drain.
+pub(crate) fn mention_cordon(inspection: &Inspection, problem: &mut Problem) {
+    if problem.reason != UNSCHEDULABLE {
+        return;
+    }
+    let is_near = |site: &Option<String>| site.as_deref().unwrap_or_default() == problem.site;
+    let cordoned = inspection.nodes.iter().find(|(_, node)| node.is_cordoned && is_near(&node.site));
+    if let Some((name, _)) = cordoned {
+        problem.cure = format!(
+            "uncordon node {name} when its maintenance is over ('kubectl uncordon {name}'), or {}",
+            problem.cure
+        );
+    }
+}
+
 fn judge(inspection: &mut Inspection, pod: &Value) -> Option<(Severity, &'static str, String)> {
     let verdict = pod_readiness(pod);
     let is_run = controller(pod).is_some_and(|(kind, _)| kind == "Job");
@@ -77,7 +94,7 @@ fn judge(inspection: &mut Inspection, pod: &Value) -> Option<(Severity, &'static
         return Some((Warning, WAITING_FOR_PEER, cause));
     }
     if condition_with(pod, "PodScheduled", "False").is_some() {
-        return Some((NotReady, "Unschedulable", cause));
+        return Some((NotReady, UNSCHEDULABLE, cause));
     }
     let mount = condition_with(pod, "PodReadyToStartContainers", "False").map(|it| text(it, "/message"));
     if let Some(why) = mount.filter(|why| !why.is_empty()) {
