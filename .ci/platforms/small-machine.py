@@ -8,6 +8,8 @@ gateway: 512 MB. Runs a Linux and a WebAssembly pod beside containerd, udev, sys
 dnsmasq, restarts these, and uninstalls the service.
 
 laptop: 2 GB. An ordinary user runs `sampan dev --linux` in a delegated cgroup, where limits hold and usage is measured.
+
+pi: 512 MB, with the memory controller off, as Raspberry Pi OS has it. `sampan check` and the list of problems name the cure.
 """
 
 import argparse
@@ -27,7 +29,8 @@ from harness import UNAVAILABLE, Client, Cluster, Failure, Object, free_port, pa
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 # The parts, with the megabytes of their machines.
-PARTS = {"small": 256, "gateway": 512, "laptop": 2048}
+PARTS = {"small": 256, "gateway": 512, "laptop": 2048, "pi": 512}
+KERNEL_OPTIONS = {"small": "systemd.mask=containerd.service", "pi": "cgroup_disable=memory"}
 PODS = "/api/v1/namespaces/default/pods"
 SERVICES = "/api/v1/namespaces/default/services"
 MAPS = "/api/v1/namespaces/default/configmaps"
@@ -45,7 +48,7 @@ for name in $(busybox --list); do [ "$name" = busybox ] || ln -s busybox "root/b
 tar -C root -cf layer.tar .
 printf '{{"architecture": "amd64", "os": "linux", "config": {{"Env": ["PATH=/bin"], "Cmd": ["sleep", "2147483647"]}},
   "rootfs": {{"type": "layers", "diff_ids": ["sha256:%s"]}}}}' "$(sha256sum layer.tar | cut -c1-64)" >config.json
-sandbox=$(containerd config dump | sed -n 's/^ *sandbox_image = //p')
+sandbox=$(containerd config dump | sed -En 's/^ *sandbox(_image)? = .(.*).$/"\\2"/p')
 echo '[{{"Config": "config.json", "Layers": ["layer.tar"], "RepoTags": ["{LINUX_IMAGE}", '"$sandbox"']}}]' >manifest.json
 tar -cf image.tar manifest.json config.json layer.tar
 ctr -n k8s.io images import image.tar
@@ -382,16 +385,33 @@ def laptop(machine: Machine) -> None:
     passed("'sampan cluster delete' leaves no file and no cgroup")
 
 
+def pi(machine: Machine) -> None:
+    cure = "cgroup_enable=memory"
+    machine.boot_with_network()
+    machine.run(f"systemctl start containerd; tar -xf /dev/vdb -C /root; {IMPORT_IMAGES}")
+    report = machine.run("/root/sampan check")
+    check("'sampan check' names the cure", cure in report, report)
+    machine.run("/root/sampan install server")
+    api = machine.api()
+    serve(api, "free", {"image": LINUX_IMAGE})
+    serve(api, "limited", {"image": LINUX_IMAGE, "resources": {"limits": {"memory": "32Mi"}}})
+    until("the pod without a limit", lambda: api.get(f"{PODS}/free")["status"]["phase"] == "Running", TIMEOUT, 2)
+    passed("a pod without a memory limit runs")
+    until("the problem", lambda: cure in machine.try_run("sampan health")[1], TIMEOUT, 2)
+    passed("the list of problems names the cure for a pod with a limit")
+
+
 def run_part(part: str, image: Path, work: Path, cuts: int) -> None:
-    kernel_options = "systemd.mask=containerd.service" if part == "small" else ""
-    machine = Machine(image, work, PARTS[part], kernel_options)
+    machine = Machine(image, work, PARTS[part], KERNEL_OPTIONS.get(part, ""))
     try:
         if part == "small":
             small(machine, cuts)
         elif part == "gateway":
             gateway(machine)
-        else:
+        elif part == "laptop":
             laptop(machine)
+        else:
+            pi(machine)
     except Failure:
         if machine.qemu and machine.qemu.poll() is None:
             logs = "for unit in dnsmasq containerd sampan; do journalctl --no-pager -n 40 -u $unit; done"
@@ -405,7 +425,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sampan", type=Path, help="a release build for x86-64")
     parser.add_argument("image", type=Path, help="the directory that .ci/platforms/debian-image prints")
-    parser.add_argument("--part", choices=PARTS, help="run only this part")
+    parser.add_argument("--part", choices=PARTS, action="append", help="run only this part; may be repeated")
     parser.add_argument("--cuts", type=int, default=6, help="the number of power cuts during writes")
     options = parser.parse_args()
     with Cluster("machine", options.sampan) as cluster:
@@ -413,7 +433,7 @@ def main() -> None:
             files.add(options.sampan, "sampan")
             for name in ("examples/shop/shop.yaml", "examples/shop/orders.yaml", "modules/dist/orders.wasm"):
                 files.add(REPOSITORY / name, Path(name).name)
-        for part in [options.part] if options.part else PARTS:
+        for part in options.part or PARTS:
             run_part(part, options.image, cluster.work, options.cuts)
 
 

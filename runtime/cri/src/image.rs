@@ -1,5 +1,6 @@
 //! Images: resolving, pulling, listing and removing them.
 
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -133,6 +134,11 @@ pub trait ImageService: Send + Sync + 'static {
     /// Removes an image by name or ID.
     async fn remove(&self, reference: &str) -> Result<(), ImageError>;
 
+    /// Whether an image that it has pulled is for another runtime. That of Linux also pulls images for WebAssembly.
+    async fn cannot_run(&self, _id: &str) -> bool {
+        false
+    }
+
     /// Whether the node can run images for Linux.
     fn has_linux(&self) -> bool {
         false
@@ -153,6 +159,17 @@ pub trait ImageService: Send + Sync + 'static {
     fn volumes(&self) -> Option<Arc<dyn ImageVolumes>> {
         None
     }
+}
+
+/// Writes an OCI archive.
+pub type WriteArchive = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+/// The images of a runtime that also takes them from archives.
+#[async_trait]
+pub trait ImageLoader: ImageService {
+    /// Loads the image with this name and ID from an archive, unless the runtime has it under this name. The archive is
+    /// streamed, and its entry must have the full name in the annotation `io.containerd.image.name`.
+    async fn load(&self, name: &str, id: &str, archive: WriteArchive) -> Result<ImageInfo, ImageError>;
 }
 
 /// Images that pods mount as volumes. Only their files are used, so they may be for any platform.

@@ -21,7 +21,9 @@ mod workload;
 pub use counters::{ContainerCounters, CpuThrottling, NetworkCounters, Traffic};
 pub use eviction::eviction_rank;
 pub use hosts::hosts_file;
-pub use image::{ImageError, ImageInfo, ImageService, ImageVolumes, Progress, PullCredentials};
+pub use image::{
+    ImageError, ImageInfo, ImageLoader, ImageService, ImageVolumes, Progress, PullCredentials, WriteArchive,
+};
 pub use linux::{
     HugePages, LinuxContainer, LinuxSandbox, PodCgroup, Profile, Propagation, QosClass, RecursiveReadOnly,
     SelinuxLabel,

@@ -21,10 +21,11 @@ pub(crate) const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The runtime's name and version.
 #[derive(Clone, Debug)]
-pub(crate) struct RuntimeVersion {
+pub struct RuntimeVersion {
     /// The scheme of container IDs: `containerd`.
-    pub(crate) name: String,
-    pub(crate) version: String,
+    pub name: String,
+    /// Its version, without a `v`.
+    pub version: String,
 }
 
 /// The shared state.
@@ -46,14 +47,7 @@ pub(crate) struct Inner {
 
 impl Inner {
     pub(crate) async fn version_info(&self) -> Result<&RuntimeVersion, RuntimeError> {
-        let ask = || async {
-            let mut client = self.client.runtime();
-            let request = cri::VersionRequest { version: "v1".into() };
-            let answer = call_with_timeout(REQUEST_TIMEOUT, "Version", client.version(request)).await?;
-            let version = answer.runtime_version.trim_start_matches('v').to_owned();
-            Ok(RuntimeVersion { name: answer.runtime_name, version })
-        };
-        self.version_info.get_or_try_init(ask).await
+        self.version_info.get_or_try_init(|| self.client.version()).await
     }
 
     /// Waits until no other container of a sandbox is being created or started.

@@ -63,6 +63,20 @@ pub(crate) fn limits_huge_pages(root: &Path) -> bool {
     root.join("hugetlb").exists() || has_in_version_2(root, "hugetlb")
 }
 
+/// Why memory limits cannot hold, with the cure, if the kernel has its memory controller off. Raspberry Pi OS does.
+#[must_use]
+pub fn missing_memory_controller() -> Option<&'static str> {
+    let cure = "the kernel's memory controller is off: add 'cgroup_enable=memory' to the line in /boot/firmware/cmdline.txt \
+                (other systems: to the kernel's command line), and reboot";
+    lacks_memory_controller(Path::new(ROOT)).then_some(cure)
+}
+
+/// A machine without any controller has another fault, which the runtime reports.
+fn lacks_memory_controller(root: &Path) -> bool {
+    let has = |controller| root.join(controller).exists() || has_in_version_2(root, controller);
+    has("cpu") && !has("memory")
+}
+
 fn has_in_version_2(root: &Path, controller: &str) -> bool {
     let controllers = bounded::read_small_string(root.join("cgroup.controllers")).unwrap_or_default();
     controllers.split_whitespace().any(|name| name == controller)
@@ -358,6 +372,23 @@ mod tests {
             [Setting::Weight(0), Setting::Quota(Some(25_500)), Setting::Quota(None), Setting::Memory(None)];
         let found = settings.map(|setting| setting.property(Version::V2).unwrap());
         assert_eq!(found, ["CPUWeight=1", "CPUQuota=26%", "CPUQuota=", "MemoryMax=infinity"]);
+    }
+
+    #[test]
+    fn a_memory_controller_that_is_off_is_noticed() {
+        for (files, text, is_off) in [
+            (&["cpu"][..], "", true),
+            (&["cpu", "memory"], "", false),
+            (&["cgroup.controllers"], "cpuset cpu io pids", true),
+            (&["cgroup.controllers"], "cpuset cpu io memory pids", false),
+            (&[], "", false),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            for file in files {
+                fs::write(root.path().join(file), text).unwrap();
+            }
+            assert_eq!(lacks_memory_controller(root.path()), is_off, "{files:?}: {text}");
+        }
     }
 
     #[test]

@@ -9,7 +9,9 @@ use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
+use crate::calls::{REQUEST_TIMEOUT, RuntimeVersion};
 use crate::proto::containerd::events_client::EventsClient;
+use crate::proto::cri::VersionRequest;
 use crate::proto::cri::image_service_client::ImageServiceClient;
 use crate::proto::cri::runtime_service_client::RuntimeServiceClient;
 use crate::proto::tasks::tasks_client::TasksClient;
@@ -43,6 +45,17 @@ impl Client {
     #[must_use]
     pub fn socket(&self) -> &Path {
         &self.socket
+    }
+
+    /// Asks the runtime for its name and version.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Unsupported`] if it does not speak the CRI.
+    pub async fn version(&self) -> Result<RuntimeVersion, RuntimeError> {
+        let request = VersionRequest { version: "v1".into() };
+        let answer = call_with_timeout(REQUEST_TIMEOUT, "Version", self.runtime().version(request)).await?;
+        let version = answer.runtime_version.trim_start_matches('v').to_owned();
+        Ok(RuntimeVersion { name: answer.runtime_name, version })
     }
 
     pub(crate) fn runtime(&self) -> RuntimeServiceClient<Channel> {

@@ -25,31 +25,48 @@ impl CompositeImages {
     pub fn new(wasm: Arc<dyn ImageService>, linux: Arc<dyn ImageService>) -> Self {
         Self { wasm, linux }
     }
+
+    /// An image of the Linux runtime, unless it holds WebAssembly.
+    async fn if_for_linux(&self, image: ImageInfo) -> Option<ImageInfo> {
+        (!self.linux.cannot_run(&image.id).await).then_some(image)
+    }
 }
 
 #[async_trait]
 impl ImageService for CompositeImages {
     async fn status(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
-        match self.wasm.status(reference).await? {
-            Some(found) => Ok(Some(found)),
-            // If the Linux runtime does not respond, the pull returns the error. WebAssembly works without it.
-            None => Ok(self.linux.status(reference).await.unwrap_or_default()),
+        if let Some(found) = self.wasm.status(reference).await? {
+            return Ok(Some(found));
         }
+        // If the Linux runtime does not respond, the pull returns the error. WebAssembly works without it.
+        let Ok(Some(found)) = self.linux.status(reference).await else { return Ok(None) };
+        Ok(self.if_for_linux(found).await)
     }
 
-    /// A registry's image for WebAssembly is preferred; if there is none, that costs one request.
+    /// A registry's image for WebAssembly is preferred. Only the registry's answer shows that there is none.
     async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
-        let refused = match self.wasm.pull(reference, credentials).await {
+        let failure = match self.wasm.pull(reference, credentials).await {
+            Err(refusal @ ImageError::Unsupported { .. }) => {
+                let pulled = self.linux.pull(reference, credentials).await?;
+                return self.if_for_linux(pulled).await.ok_or(refusal);
+            }
             Err(error @ ImageError::InvalidName { .. }) => return Err(error),
             Err(error) => error,
             found => return found,
         };
-        match (self.linux.pull(reference, credentials).await, refused) {
+        // The Linux runtime may have mirrors or credentials of its own.
+        let pulled = match (self.linux.pull(reference, credentials).await, failure) {
+            (Ok(pulled), _) => pulled,
             // The Linux runtime may not respond, or may reach the registry only by a way that fails too.
             (Err(ImageError::Store(why)), ImageError::Unreachable { name, .. }) => {
-                Err(ImageError::Unreachable { name, why })
+                return Err(ImageError::Unreachable { name, why });
             }
-            (pulled, _) => pulled,
+            (Err(error), _) => return Err(error),
+        };
+        // The failure may have been a passing one, and then the registry answers now.
+        match self.wasm.pull(reference, credentials).await {
+            Err(error) => self.if_for_linux(pulled).await.ok_or(error),
+            found => found,
         }
     }
 

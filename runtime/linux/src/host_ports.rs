@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use sampan_cri::{ContainerConfig, RuntimeError, SandboxConfig};
 use sampan_http::buffers::copy::{IDLE_CONNECTION, copy_bidirectional};
+use sampan_http::buffers::relayed::Relayed;
 use sampan_http::buffers::{Allowance, Pools, Reservation, datagrams, socket};
 use sampan_resources::ports::Transport;
 use sampan_resources::{Consumer, Lease};
@@ -176,25 +177,22 @@ async fn serve(listener: TcpListener, pod: SocketAddr, policy: Policy) {
 }
 
 async fn forward_connection(
-    mut client: TcpStream,
+    client: TcpStream,
     from: IpAddr,
     pod: SocketAddr,
     policy: Policy,
     allowance: Allowance,
     _leases: (Lease, Reservation),
 ) {
+    let mut client = Relayed::client(client);
     let carried = async {
-        let mut to = socket::connect(pod).await?;
-        client.set_nodelay(true)?;
-        to.set_nodelay(true)?;
+        let mut to = Relayed::server(socket::connect(pod).await?);
         copy_bidirectional(&mut client, &mut to, &allowance).await
     };
     tokio::select! {
         () = policy.until_forbidden(from, pod, Transport::Tcp) => {}
         carried = carried => if let Err(error) = carried {
             tracing::debug!(%pod, %error, "a connection to a host port ended early");
-            // Otherwise the kernel would keep the unsent data.
-            drop(client.set_zero_linger());
         },
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use sampan_cri::{ImageError, ImageInfo, ImageService, Progress, PullCredentials, RuntimeError};
+use serde_json::Value;
 
 use crate::calls::REQUEST_TIMEOUT;
 use crate::client::{Client, call_with_timeout};
@@ -37,10 +38,6 @@ impl LinuxImages {
         Self { keeps_imports: true, ..self }
     }
 
-    async fn find(&self, reference: &str) -> Result<Option<cri::Image>, RuntimeError> {
-        image(&self.client, reference).await
-    }
-
     /// Images of containers that other users of the same runtime have created.
     async fn foreign(&self) -> Result<HashSet<String>, RuntimeError> {
         let mut client = self.client.runtime();
@@ -55,8 +52,25 @@ impl LinuxImages {
 
 /// The image with a name or ID, if the runtime has it.
 pub(crate) async fn image(client: &Client, reference: &str) -> Result<Option<cri::Image>, RuntimeError> {
-    let request = cri::ImageStatusRequest { image: Some(spec(reference)) };
-    Ok(call_with_timeout(REQUEST_TIMEOUT, "ImageStatus", client.images().image_status(request)).await?.image)
+    Ok(status(client, reference, false).await?.image)
+}
+
+async fn status(
+    client: &Client,
+    name: &str,
+    verbose: bool,
+) -> Result<cri::ImageStatusResponse, RuntimeError> {
+    let request = cri::ImageStatusRequest { image: Some(spec(name)), verbose };
+    call_with_timeout(REQUEST_TIMEOUT, "ImageStatus", client.images().image_status(request)).await
+}
+
+/// Whether the configuration in a verbose status names WebAssembly as its platform, or a module as its program.
+fn is_for_wasm(details: &str) -> bool {
+    let details: Value = serde_json::from_str(details).unwrap_or_default();
+    let text = |path: &str| details.get("imageSpec")?.pointer(path)?.as_str();
+    let program = text("/config/Entrypoint/0").or_else(|| text("/config/Cmd/0"));
+    text("/architecture").is_some_and(|name| name.starts_with("wasm"))
+        || program.is_some_and(|program| program.ends_with(".wasm"))
 }
 
 fn spec(reference: &str) -> cri::ImageSpec {
@@ -105,7 +119,12 @@ fn pull_error(name: &str, error: &RuntimeError) -> ImageError {
 #[async_trait]
 impl ImageService for LinuxImages {
     async fn status(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
-        self.find(reference).await.map(|found| found.map(info)).map_err(|error| store(&error))
+        image(&self.client, reference).await.map(|found| found.map(info)).map_err(|error| store(&error))
+    }
+
+    async fn cannot_run(&self, id: &str) -> bool {
+        let found = status(&self.client, id, true).await.unwrap_or_default();
+        found.info.get("info").is_some_and(|details| is_for_wasm(details))
     }
 
     async fn pull(&self, reference: &str, credentials: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
@@ -131,8 +150,7 @@ impl ImageService for LinuxImages {
             let mut client = self.client.images();
             match call_with_timeout(PULL_TIMEOUT, "PullImage", client.pull_image(request)).await {
                 Ok(pulled) => {
-                    let found = self.find(&pulled.image_ref).await.map_err(|error| store(&error))?;
-                    return found.map(info).ok_or_else(|| ImageError::Pull {
+                    return self.status(&pulled.image_ref).await?.ok_or_else(|| ImageError::Pull {
                         name: reference.to_owned(),
                         why: "the image was removed right after it was pulled".to_owned(),
                     });
@@ -203,6 +221,21 @@ mod tests {
             ["a:1.2.3f2a9c1b7d04", "a.b.c:5000/a:3f2a9c1b7d04", "a:shop.3f2a9c1b7d04", "a:1.shop.latest"]
         {
             assert!(!is_of_release(other), "{other}");
+        }
+    }
+
+    #[test]
+    fn an_image_for_webassembly_is_recognized_by_its_configuration() {
+        for (config, expected) in [
+            (r#"{"os": "wasip2", "architecture": "wasm"}"#, true),
+            (r#"{"architecture": "amd64", "config": {"Cmd": ["/app.wasm"]}}"#, true),
+            (
+                r#"{"architecture": "amd64", "config": {"Entrypoint": ["/wasmtime"], "Cmd": ["a.wasm"]}}"#,
+                false,
+            ),
+            ("null", false),
+        ] {
+            assert_eq!(is_for_wasm(&format!(r#"{{"imageSpec": {config}}}"#)), expected, "{config}");
         }
     }
 

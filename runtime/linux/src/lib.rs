@@ -37,13 +37,13 @@ mod unseen;
 mod users;
 mod volume_sync;
 
-pub use cgroups::remove_class_cgroups;
+pub use calls::RuntimeVersion;
+pub use cgroups::{missing_memory_controller, remove_class_cgroups};
 pub use client::Client;
 pub use composite::CompositeRuntime;
 pub use composite_images::CompositeImages;
 pub use find::{RuntimeSocket, find, is_installed};
 pub use host_ports::{HostPortPolicy, NoClients};
 pub use images::LinuxImages;
-pub use load::WriteArchive;
 pub use logs::Rotation;
 pub use runtime::{Config, LinuxRuntime};

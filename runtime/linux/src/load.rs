@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use sampan_cri::{ImageError, ImageInfo, ImageService as _};
+use async_trait::async_trait;
+use sampan_cri::{ImageError, ImageInfo, ImageLoader, ImageService as _, WriteArchive};
 
 use crate::LinuxImages;
 use crate::calls::REQUEST_TIMEOUT;
@@ -19,16 +20,10 @@ const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
 const POLL_ATTEMPTS: u32 = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Writes an OCI archive.
-pub type WriteArchive = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
-
-impl LinuxImages {
-    /// Loads the image with this name and ID from an archive, unless the runtime has it under this name. The archive is
-    /// streamed, and its entry must have the full name in the annotation `io.containerd.image.name`.
-    ///
-    /// # Errors
+#[async_trait]
+impl ImageLoader for LinuxImages {
     /// [`ImageError::Unsupported`] names a runtime that is not containerd, or says that `ctr` is missing.
-    pub async fn load(&self, name: &str, id: &str, archive: WriteArchive) -> Result<ImageInfo, ImageError> {
+    async fn load(&self, name: &str, id: &str, archive: WriteArchive) -> Result<ImageInfo, ImageError> {
         if let Some(found) = self.status(name).await?.filter(|found| found.id == id) {
             return Ok(found);
         }

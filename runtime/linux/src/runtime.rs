@@ -180,6 +180,14 @@ impl ContainerRuntime for LinuxRuntime {
         let _lock = inner.lock_sandbox(id).await;
         self.kill_unknown(id, &config.name).await?;
         let (made_from, driver) = tokio::try_join!(inner.sandbox_config(id), inner.driver())?;
+        if config.resources.memory_limit_bytes.is_some()
+            && let Some(cure) = crate::missing_memory_controller()
+            && inner.has_cgroups().await
+        {
+            return Err(RuntimeError::Config {
+                why: format!("the memory limit cannot hold, because {cure}"),
+            });
+        }
         let linux = &mut config.linux;
         features::require_apparmor(&linux.apparmor)?;
         if linux.strict_groups || !linux.recursive_read_only.is_empty() {

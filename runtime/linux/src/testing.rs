@@ -140,6 +140,9 @@ root = "{folder}/root"
 state = "{folder}/state"
 [grpc]
   address = "{folder}/c.sock"
+# Every containerd 2 would open the same socket.
+[plugins."io.containerd.nri.v1.nri"]
+  disable = true
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "{PAUSE}"
   restrict_oom_score_adj = true

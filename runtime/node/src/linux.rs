@@ -2,58 +2,23 @@
 
 pub mod import;
 pub mod installed;
+#[cfg_attr(not(feature = "linux-containers"), path = "linux/no_runtime.rs")]
+mod runtime;
 
 use std::ffi::OsStr;
 use std::io::Write as _;
-use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use futures::FutureExt as _;
-use sampan_cri::{ContainerRuntime, ImageService, RuntimeError};
-use sampan_linux::{
-    Client, CompositeImages, CompositeRuntime, Config, LinuxImages, LinuxRuntime, Rotation, RuntimeSocket,
-};
-use sampan_network::{Cidrs, PodNetwork, Policies, cni, masquerade};
-use sampan_store::journal::Journal;
-use serde_json::Value;
+use sampan_cri::{ContainerRuntime, ImageLoader, ImageService};
+use sampan_network::cni;
 
-use self::installed::Installed;
-use crate::services::HostPortClients;
-use sampan_base::error::{CommandError, WithContext};
-use sampan_base::features::LINUX_CONTAINERS;
-use sampan_config::settings::NodeSettings;
+pub(crate) use self::runtime::with_linux_runtime;
+pub use self::runtime::{images, images_at, remove_pods};
 
-/// The folders of network configurations and plugins if the runtime does not report them.
-const DEFAULT_CNI_DIRECTORIES: [&str; 2] = ["/etc/cni/net.d", "/opt/cni/bin"];
 /// The folder in which device plugins expect the kubelet.
 pub const DEVICE_PLUGINS: &str = "/var/lib/kubelet/device-plugins";
-/// The pause before a runtime that does not respond is asked again.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// How long a node that had Linux pods delays its start for a runtime that is starting, and how often it asks meanwhile.
-/// If the runtime responds in that time, the pods that it still has go on; later, they are restarted.
-const START_WAIT: Duration = Duration::from_secs(10);
-const START_PAUSE: Duration = Duration::from_millis(200);
-
-/// Why Linux containers cannot run.
-#[derive(Debug, thiserror::Error)]
-enum ConnectError {
-    /// The runtime does not respond, is not ready, or does not implement the CRI.
-    #[error(transparent)]
-    Runtime(#[from] RuntimeError),
-    #[error("failed to install the CNI configuration")]
-    Cni(#[source] std::io::Error),
-}
-
-impl ConnectError {
-    /// Whether a retry is in vain. containerd refuses all requests with the code `Unknown` until it has loaded its
-    /// containers, so other errors of the runtime may pass.
-    fn is_permanent(&self) -> bool {
-        matches!(self, Self::Runtime(RuntimeError::Unsupported { .. }) | Self::Cni(_))
-    }
-}
 
 /// Runs this program as the CNI plugin of a container runtime, which reads the response on standard output.
 pub fn plugin(program: &OsStr) -> ExitCode {
@@ -64,185 +29,12 @@ pub fn plugin(program: &OsStr) -> ExitCode {
     }
 }
 
+/// A client for the images of the runtime that the node of a data directory uses; `None` while that does not listen.
+pub fn installed_images(data_dir: &Path) -> Option<Arc<dyn ImageLoader>> {
+    let socket = installed::Installed::read(data_dir)?.socket;
+    std::os::unix::net::UnixStream::connect(&socket).ok()?;
+    images_at(&socket)
+}
+
 /// A container runtime with its images.
 pub(crate) type Runtime = (Arc<dyn ContainerRuntime>, Arc<dyn ImageService>);
-
-/// The WebAssembly runtime, combined with the machine's container runtime if there is one.
-pub(crate) async fn with_linux_runtime(
-    wasm: Runtime,
-    settings: &NodeSettings,
-    network: &PodNetwork,
-    cluster: Cidrs,
-    policies: &Policies,
-    journal: &Arc<Journal>,
-) -> Result<Runtime, CommandError> {
-    let Some(found) = find(settings) else { return Ok(wasm) };
-    if const { LINUX_CONTAINERS.is_built } {
-        return combine(wasm, &found, settings, network, cluster, policies, journal).boxed().await;
-    }
-    tracing::info!(socket = %found.path().display(), "no Linux containers: {}", LINUX_CONTAINERS.missing());
-    Ok(wasm)
-}
-
-/// A client for the images of the machine's container runtime.
-pub fn images(settings: &NodeSettings) -> Option<LinuxImages> {
-    find(settings).map(|found| LinuxImages::new(Client::new(found.path())))
-}
-
-/// The configured or running runtime, else that of the node's last run if it is still installed: at boot, the node may
-/// start before the socket exists.
-fn find(settings: &NodeSettings) -> Option<RuntimeSocket> {
-    let named = settings.container_runtime.as_deref();
-    sampan_linux::find(named).or_else(|| {
-        let socket = Installed::read(&settings.data_dir)?.socket;
-        let is_expected =
-            named.is_none() && rustix::process::geteuid().is_root() && sampan_linux::is_installed(&socket);
-        is_expected.then_some(RuntimeSocket::Detected(socket))
-    })
-}
-
-async fn combine(
-    wasm: Runtime,
-    found: &RuntimeSocket,
-    settings: &NodeSettings,
-    network: &PodNetwork,
-    cluster: Cidrs,
-    policies: &Policies,
-    journal: &Arc<Journal>,
-) -> Result<Runtime, CommandError> {
-    let socket = found.path().display().to_string();
-    let Some(gateway) = network.reserve_gateway() else {
-        tracing::warn!(
-            socket,
-            "no Linux containers: pods have loopback addresses here, which Linux containers cannot use"
-        );
-        return Ok(wasm);
-    };
-    let runtime = LinuxRuntime::new(
-        Client::new(found.path()),
-        Config {
-            directory: installed::directory(&settings.data_dir),
-            keeps_running: settings.keeps_pods,
-            host_addresses: network.host_port_addresses(),
-            host_port_policy: Arc::new(HostPortClients(policies.clone())),
-            rotation: Rotation {
-                max_bytes: settings.pods.logs.max_bytes,
-                max_files: settings.pods.logs.max_files,
-            },
-            journal: journal.clone(),
-        },
-    );
-    let runtime = runtime.with_context(|| "Linux containers cannot run".to_owned())?;
-    if let Err(error) = masquerade::set_up(network.net(), cluster) {
-        tracing::warn!(%error, "Linux pods cannot reach addresses outside the cluster: failed to set up masquerading (NAT)");
-    }
-    let (path, data_dir) = (found.path().to_owned(), settings.data_dir.clone());
-    let deadline = Instant::now() + if installed::has_pods(&data_dir) { START_WAIT } else { Duration::ZERO };
-    let connected = loop {
-        match connect(&runtime, &gateway, &path, &data_dir).await {
-            Err(error) if !error.is_permanent() && Instant::now() < deadline => {
-                tokio::time::sleep(START_PAUSE).await;
-            }
-            result => break result,
-        }
-    };
-    match (connected, found) {
-        (Ok(()), _) => tracing::info!(socket, runtime = runtime.version(), "Linux containers can run"),
-        (Err(error), RuntimeSocket::Detected(_)) if error.is_permanent() => {
-            let why = sampan_util::error::chain(&error);
-            tracing::warn!(
-                socket,
-                why,
-                "no Linux containers: the machine's container runtime does not support pods"
-            );
-            return Ok(wasm);
-        }
-        (Err(error), _) => {
-            let why = sampan_util::error::chain(&error);
-            tracing::warn!(
-                socket,
-                why,
-                "no Linux containers yet: the container runtime does not respond; retrying"
-            );
-            let runtime = runtime.clone();
-            sampan_util::spawn(async move {
-                while connect(&runtime, &gateway, &path, &data_dir).await.is_err() {
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                tracing::info!(runtime = runtime.version(), "Linux containers can run");
-            });
-        }
-    }
-    let mut images = LinuxImages::new(Client::new(found.path()));
-    if settings.keeps_imports {
-        images = images.keeping_imports();
-    }
-    let (wasm, wasm_images) = wasm;
-    let both = CompositeRuntime::new(wasm, wasm_images.clone(), runtime);
-    Ok((Arc::new(both), Arc::new(CompositeImages::new(wasm_images, Arc::new(images)))))
-}
-
-/// Finds the runtime's folders and installs this node's network there.
-async fn connect(
-    runtime: &LinuxRuntime,
-    gateway: &[IpAddr],
-    socket: &Path,
-    data_dir: &Path,
-) -> Result<(), ConnectError> {
-    runtime.list_sandboxes().await?;
-    let config = runtime.configuration().await?;
-    let [networks, plugins] = cni_directories(&config);
-    let before = cni::install(&plugins, &networks, gateway);
-    let before = before.map_err(ConnectError::Cni)?;
-    if let Some(before) = before {
-        tracing::warn!(
-            network = %before.display(),
-            "the container runtime prefers another CNI network to this node's: Linux pods do not start until that one is removed"
-        );
-    }
-    let installed = Installed { socket: socket.to_owned(), networks, plugins };
-    if let Err(error) = installed.write(data_dir) {
-        tracing::warn!(%error, "failed to record which container runtime the node uses");
-    }
-    Ok(())
-}
-
-/// The folders of network configurations and plugins, from the runtime's configuration.
-fn cni_directories(config: &Value) -> [PathBuf; 2] {
-    let text = |path: &str| config.pointer(path).and_then(Value::as_str).filter(|text| !text.is_empty());
-    let [networks, plugins] = DEFAULT_CNI_DIRECTORIES;
-    let plugins = text("/cni/binDirs/0").or_else(|| text("/cni/binDir")).unwrap_or(plugins);
-    [text("/cni/confDir").unwrap_or(networks), plugins].map(PathBuf::from)
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn only_a_runtime_without_the_cri_is_given_up() {
-        let refused = std::io::ErrorKind::ConnectionRefused.into();
-        for (error, is_final) in [
-            (RuntimeError::Invalid { why: "failed to load a sandbox".into() }, false),
-            (RuntimeError::Io { operation: "Version".into(), source: refused }, false),
-            (RuntimeError::TimedOut { what: "Version".into() }, false),
-            (RuntimeError::Unsupported { why: "unknown service".into() }, true),
-        ] {
-            let failure = ConnectError::from(error);
-            assert_eq!(failure.is_permanent(), is_final, "{failure:?}");
-        }
-    }
-
-    #[test]
-    fn the_cni_folder_is_read_from_the_runtimes_status() {
-        for (config, expected) in [
-            (json!({ "cni": { "binDir": "/b", "confDir": "/c" } }), ["/c", "/b"]),
-            (json!({ "cni": { "binDirs": ["/d"], "binDir": "", "confDir": "/c" } }), ["/c", "/d"]),
-            (Value::Null, DEFAULT_CNI_DIRECTORIES),
-        ] {
-            assert_eq!(cni_directories(&config), expected.map(PathBuf::from), "{config}");
-        }
-    }
-}

@@ -2,18 +2,14 @@
 
 use std::path::Path;
 
-use sampan_cri::{ImageInfo, ImageService as _};
-use sampan_linux::LinuxImages;
+use sampan_cri::ImageInfo;
 use sampan_node::linux::import::ImageFile;
 use sampan_node::linux::installed::Installed;
+use sampan_node::linux::installed_images;
 
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::features::LINUX_CONTAINERS;
 use sampan_base::runtime::current_thread;
-
-fn runtime(data_dir: &Path) -> Option<LinuxImages> {
-    if const { LINUX_CONTAINERS.is_built } { Installed::read(data_dir)?.images() } else { None }
-}
 
 /// Imports an image, and returns its ID. `refusal` says why it is none for WebAssembly, and stands if it is none for Linux either.
 pub(crate) fn import(
@@ -37,20 +33,20 @@ pub(crate) fn import(
                 "a Linux image goes into the cluster's containerd, which does not run; start it first",
             )
         };
-        Ok(image.load(&runtime(data_dir).ok_or_else(stopped)?).await?.id)
+        Ok(image.load(&*installed_images(data_dir).ok_or_else(stopped)?).await?.id)
     })
 }
 
 pub(crate) fn list(data_dir: &Path) -> Result<Vec<ImageInfo>, CommandError> {
     current_thread()?.block_on(async {
-        let Some(images) = runtime(data_dir) else { return Ok(Vec::new()) };
+        let Some(images) = installed_images(data_dir) else { return Ok(Vec::new()) };
         images.list().await.with_context(|| "failed to list the Linux images".to_owned())
     })
 }
 
 pub(crate) fn has(data_dir: &Path, name: &str) -> Result<bool, CommandError> {
     current_thread()?.block_on(async {
-        let Some(images) = runtime(data_dir) else { return Ok(false) };
+        let Some(images) = installed_images(data_dir) else { return Ok(false) };
         Ok(images.status(name).await.is_ok_and(|found| found.is_some()))
     })
 }
@@ -60,8 +56,8 @@ pub(crate) fn remove(data_dir: &Path, names: &[String]) -> Result<String, Comman
     current_thread()?.block_on(async {
         let mut text = String::new();
         for name in names {
-            let images =
-                runtime(data_dir).ok_or_else(|| CommandError::new("the container runtime has stopped"))?;
+            let images = installed_images(data_dir)
+                .ok_or_else(|| CommandError::new("the container runtime has stopped"))?;
             images.remove(name).await.with_context(|| format!("failed to remove {name}"))?;
             text.push_str(name);
             text.push('\n');

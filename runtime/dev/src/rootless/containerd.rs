@@ -11,15 +11,15 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use sampan_cri::ImageService as _;
+use sampan_cri::ImageLoader;
 use sampan_images::Digest;
-use sampan_linux::{Client, LinuxImages};
 use sampan_node::linux::import::ImageFile;
 use sampan_util::bounded;
 use serde_json::{Value, json};
 
 use super::machine;
 use sampan_base::error::{CommandError, WithContext};
+use sampan_base::features::LINUX_CONTAINERS;
 
 /// The image whose process holds a pod's namespaces. It is made of the machine's catatonit, so that pods start without a network.
 const SANDBOX_IMAGE: &str = "sampan.local/pause:1";
@@ -38,12 +38,13 @@ pub(super) fn start(directory: &Path, socket: &Path) -> Result<(), CommandError>
     let mut child = spawn(directory).with_context(failed)?;
 
     sampan_base::runtime::current_thread()?.block_on(async {
-        let images = LinuxImages::new(Client::new(socket));
-        let has_image = until_serving(&mut child, &images).await.with_context(failed)?;
+        let images =
+            sampan_node::linux::images_at(socket).ok_or_else(|| LINUX_CONTAINERS.refusal("--linux"))?;
+        let has_image = until_serving(&mut child, &*images).await.with_context(failed)?;
         if has_image {
             return Ok(());
         }
-        let imported = import_sandbox_image(directory, &images).await;
+        let imported = import_sandbox_image(directory, &*images).await;
         imported.with_context(|| "failed to make the image of pods' sandboxes".to_owned())
     })?;
 
@@ -75,7 +76,7 @@ fn spawn(directory: &Path) -> io::Result<Child> {
 }
 
 /// Waits until containerd responds. Returns whether it has the image of sandboxes.
-async fn until_serving(child: &mut Child, images: &LinuxImages) -> io::Result<bool> {
+async fn until_serving(child: &mut Child, images: &dyn ImageLoader) -> io::Result<bool> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         let error = match images.status(SANDBOX_IMAGE).await {
@@ -136,6 +137,14 @@ address = {socket}
 [plugins."io.containerd.internal.v1.opt"]
 path = {opt}
 
+# containerd 2 would open a socket in /run/nri, which may belong to root.
+[plugins."io.containerd.nri.v1.nri"]
+disable = true
+
+# From 2.1 on, only the CRI's own pulls take a list of directories as config_path.
+[plugins."io.containerd.cri.v1.images"]
+use_local_image_pull = true
+
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "{SANDBOX_IMAGE}"
 disable_cgroup = {disable_cgroup}
@@ -148,6 +157,10 @@ stream_server_address = "127.0.0.2"
 [plugins."io.containerd.grpc.v1.cri".containerd]
 snapshotter = "{snapshotter}"
 
+# Without this table, containerd 2 drops the snapshotter when it migrates the file.
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = {plugins}
 conf_dir = {networks}
@@ -158,7 +171,7 @@ config_path = {hosts}
     )
 }
 
-async fn import_sandbox_image(directory: &Path, images: &LinuxImages) -> Result<(), CommandError> {
+async fn import_sandbox_image(directory: &Path, images: &dyn ImageLoader) -> Result<(), CommandError> {
     let failed = || "failed to copy catatonit".to_owned();
     let saved = tempfile::tempdir_in(directory).with_context(failed)?;
     write_sandbox_image(saved.path()).with_context(failed)?;

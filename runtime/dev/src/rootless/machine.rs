@@ -18,8 +18,8 @@ const PROGRAMS: [(&str, &str); 7] = [
     ("runc", "runc"),
     ("catatonit", "catatonit"),
 ];
-/// The directories of programs that an ordinary user's `PATH` may lack.
-const SYSTEM_DIRECTORIES: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
+/// The directories of programs that an ordinary user's `PATH` may lack. The last one is Fedora's.
+const SYSTEM_DIRECTORIES: [&str; 4] = ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/libexec/catatonit"];
 /// The command that runs another one in a cgroup which is delegated to it.
 pub(super) const DELEGATE: [&str; 7] =
     ["systemd-run", "--user", "--scope", "--quiet", "--collect", "--property=Delegate=yes", "--"];

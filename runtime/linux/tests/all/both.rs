@@ -1,6 +1,8 @@
 //! The combined runtime.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -36,6 +38,10 @@ impl ImageService for Images {
     async fn pull(&self, name: &str, _: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
         let why = format!("nothing for {}", self.0);
         self.status(name).await?.ok_or_else(|| ImageError::Unsupported { name: name.into(), why })
+    }
+
+    async fn cannot_run(&self, id: &str) -> bool {
+        id == "wasm/only"
     }
 
     async fn prepare(&self, _: &str) -> Result<(), ImageError> {
@@ -151,6 +157,55 @@ async fn an_image_for_both_runs_in_webassembly() {
     let linux = images.of_handler("runc").unwrap();
     assert_eq!(linux.status("wasm/app").await.unwrap().unwrap().handler, "");
     assert_eq!(images.of_handler("wasmtime").unwrap().status("redis").await.unwrap(), None);
+}
+
+/// A registry whose first pulls fail.
+struct Failing(AtomicU32, Images);
+
+#[async_trait]
+impl ImageService for Failing {
+    async fn status(&self, _: &str) -> Result<Option<ImageInfo>, ImageError> {
+        Ok(None)
+    }
+
+    async fn pull(&self, name: &str, _: &[PullCredentials]) -> Result<ImageInfo, ImageError> {
+        if self.0.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
+            return Err(ImageError::Pull { name: name.into(), why: "500".into() });
+        }
+        self.1.pull(name, &[]).await
+    }
+
+    async fn prepare(&self, _: &str) -> Result<(), ImageError> {
+        Ok(())
+    }
+
+    fn progress(&self, _: &str) -> Option<Progress> {
+        None
+    }
+
+    async fn list(&self) -> Result<Vec<ImageInfo>, ImageError> {
+        Ok(vec![])
+    }
+
+    async fn remove(&self, _: &str) -> Result<(), ImageError> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_failed_request_does_not_decide_the_kind_of_an_image() {
+    for (name, failures, handler) in [
+        ("wasm/both", 1, Some("wasm")),
+        ("wasm/only", 9, None),
+        ("redis", 1, Some("")),
+        ("redis", 9, Some("")),
+    ] {
+        let wasm = Failing(AtomicU32::new(failures), Images("wasm"));
+        let images = CompositeImages::new(Arc::new(wasm), Arc::new(Images("")));
+        let pulled = images.pull(name, &[]).await.ok();
+        assert_eq!(pulled.as_ref().map(|image| image.handler.as_str()), handler, "{name}, {failures}");
+        assert_eq!(images.status("wasm/only").await.unwrap(), None);
+    }
 }
 
 #[tokio::test]

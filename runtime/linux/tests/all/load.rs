@@ -1,8 +1,9 @@
 //! Loading images from archives.
 
 use sampan_cri::ImageService as _;
+use sampan_cri::{ImageLoader as _, WriteArchive};
 use sampan_linux::testing::{BUSYBOX, Containerd};
-use sampan_linux::{Client, LinuxImages, WriteArchive};
+use sampan_linux::{Client, LinuxImages};
 
 fn archive(bytes: Vec<u8>) -> WriteArchive {
     Box::new(move |to| to.write_all(&bytes))

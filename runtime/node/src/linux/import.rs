@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use sampan_cri::ImageInfo;
+use sampan_cri::{ImageInfo, ImageLoader, WriteArchive};
 use sampan_images::LinuxImage;
-use sampan_linux::{LinuxImages, WriteArchive};
 
 use sampan_base::error::{CommandError, WithContext};
 
@@ -31,7 +30,7 @@ impl ImageFile {
     ///
     /// # Errors
     /// When it is for another processor, or the runtime refuses it.
-    pub async fn load(self, runtime: &LinuxImages) -> Result<ImageInfo, CommandError> {
+    pub async fn load(self, runtime: &dyn ImageLoader) -> Result<ImageInfo, CommandError> {
         let Self { image, blobs } = self;
         let Some(id) = image.for_this_machine().map(|platform| platform.id.to_string()) else {
             let platforms: Vec<_> = image.platforms.iter().map(|one| one.platform.as_str()).collect();

@@ -4,18 +4,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use futures::FutureExt as _;
-use sampan_cri::{ContainerRuntime as _, RuntimeError};
-use sampan_linux::{Client, Config, LinuxRuntime, Rotation};
 use sampan_network::cni;
 use sampan_util::kept;
 use serde::{Deserialize, Serialize};
 
-use sampan_base::error::{CommandError, WithContext};
-use sampan_base::features::LINUX_CONTAINERS;
-
-/// The record's name in the runtime's directory.
-const RECORD: &str = "runtime.json";
 /// The files that [`cni::install`] writes besides the plugin.
 const NETWORK: &str = "10-sampan.conflist";
 const LOOPBACK: &str = "loopback";
@@ -35,28 +27,14 @@ pub(super) fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join("kubelet/linux")
 }
 
-/// Whether the node had Linux pods when it last ran: each has a directory.
-pub(super) fn has_pods(data_dir: &Path) -> bool {
-    std::fs::read_dir(directory(data_dir)).into_iter().flatten().flatten().any(|entry| entry.path().is_dir())
+pub(super) fn record_path(data_dir: &Path) -> PathBuf {
+    directory(data_dir).join("runtime.json")
 }
 
 impl Installed {
     /// The record in a data directory, if its node has ever used a runtime.
     pub fn read(data_dir: &Path) -> Option<Self> {
-        kept::read_json(&directory(data_dir).join(RECORD))
-    }
-
-    pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
-        if Self::read(data_dir).as_ref() == Some(self) {
-            return Ok(());
-        }
-        kept::write_json(&directory(data_dir).join(RECORD), self)
-    }
-
-    /// A client for the runtime's images; `None` while the runtime does not listen.
-    pub fn images(&self) -> Option<sampan_linux::LinuxImages> {
-        std::os::unix::net::UnixStream::connect(&self.socket).ok()?;
-        Some(sampan_linux::LinuxImages::new(Client::new(&self.socket)))
+        kept::read_json(&record_path(data_dir))
     }
 
     /// The same with each path converted, for another machine's root file system.
@@ -69,20 +47,11 @@ impl Installed {
     }
 
     /// The links to this program among the runtime's plugins. A loopback plugin of another package is not among them.
-    fn links(&self) -> Vec<PathBuf> {
+    pub(super) fn links(&self) -> Vec<PathBuf> {
         let target = |name: &str| std::fs::read_link(self.plugins.join(name)).ok();
         let Some(own) = target(cni::PLUGIN) else { return Vec::new() };
         let is_own = |name: &&str| target(name).is_some_and(|target| target.file_name() == own.file_name());
         [LOOPBACK, cni::PLUGIN].into_iter().filter(is_own).map(|name| self.plugins.join(name)).collect()
-    }
-
-    /// Points the links at the running program if theirs is gone: the runtime calls the plugin to stop a pod.
-    fn repair_links(&self) -> io::Result<()> {
-        for link in self.links().into_iter().filter(|link| !link.exists()) {
-            std::fs::remove_file(&link)?;
-            std::os::unix::fs::symlink(std::env::current_exe()?, &link)?;
-        }
-        Ok(())
     }
 
     /// Removes the CNI network and plugin. The directory of networks stays: containerd exits if it disappears.
@@ -104,74 +73,11 @@ impl Installed {
     }
 }
 
-/// Removes the Linux pods of a node that has stopped, with their control groups. Returns the runtime that had them.
-pub fn remove_pods(data_dir: &Path) -> Result<Option<Installed>, CommandError> {
-    if const { LINUX_CONTAINERS.is_built } && directory(data_dir).exists() {
-        let executor = sampan_base::runtime::current_thread()?;
-        return executor.block_on(remove_from_runtime(data_dir).boxed());
-    }
-    Ok(Installed::read(data_dir))
-}
-
-async fn remove_from_runtime(data_dir: &Path) -> Result<Option<Installed>, CommandError> {
-    let mut installed = Installed::read(data_dir);
-    let socket = match (&installed, sampan_linux::find(None)) {
-        (Some(installed), _) => installed.socket.clone(),
-        // Earlier versions kept no record.
-        (None, Some(found)) => found.path().to_owned(),
-        (None, None) => return Ok(None),
-    };
-    let config = Config {
-        directory: directory(data_dir),
-        keeps_running: false,
-        host_addresses: tokio::sync::watch::channel(Vec::new()).1,
-        host_port_policy: std::sync::Arc::new(sampan_linux::NoClients),
-        rotation: Rotation { max_bytes: u64::MAX, max_files: 1 },
-        journal: sampan_kubelet::paths::Paths::journal(&data_dir.join("kubelet")),
-    };
-    let cannot = || {
-        format!(
-            "failed to remove the Linux pods by the runtime at {}; start it, and try again",
-            socket.display()
-        )
-    };
-    let runtime = LinuxRuntime::new(Client::new(&socket), config).with_context(cannot)?;
-    if installed.is_none() {
-        let Ok(config) = runtime.configuration().await else { return Ok(None) };
-        let [networks, plugins] = super::cni_directories(&config);
-        installed = Some(Installed { socket: socket.clone(), networks, plugins });
-    }
-    if let Some(installed) = &installed {
-        installed
-            .repair_links()
-            .with_context(|| format!("failed to repair {}", installed.plugins.display()))?;
-    }
-    // Containers outlive a runtime that is only stopped, and must not lose their volumes while they run.
-    if let Err(error) = remove_sandboxes(&runtime).boxed().await
-        && has_pods(data_dir)
-        && (socket.exists() || sampan_linux::is_installed(&socket))
-    {
-        return Err(CommandError::caused(cannot(), error));
-    }
-    if let Err(error) = sampan_linux::remove_class_cgroups() {
-        CommandError::caused("failed to remove the cgroup kubepods", error).print();
-    }
-    Ok(installed)
-}
-
-async fn remove_sandboxes(runtime: &LinuxRuntime) -> Result<(), RuntimeError> {
-    for sandbox in runtime.list_sandboxes().await? {
-        runtime.stop_sandbox(&sandbox.id).await?;
-        runtime.remove_sandbox(&sandbox.id).await?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn installed(root: &Path) -> Installed {
+    pub(in crate::linux) fn installed(root: &Path) -> Installed {
         let installed = Installed {
             socket: root.join("socket"),
             networks: root.join("net.d"),
@@ -201,21 +107,5 @@ mod tests {
             [names(&installed.plugins), names(&installed.networks)],
             [["loopback"], ["99-other.conflist"]]
         );
-    }
-
-    #[test]
-    fn pods_are_not_left_behind_in_a_runtime_that_does_not_respond() {
-        let root = tempfile::tempdir().unwrap();
-        let (data_dir, installed) = (root.path().join("data"), installed(root.path()));
-        std::fs::create_dir_all(directory(&data_dir).join("uid.0")).unwrap();
-        installed.write(&data_dir).unwrap();
-        drop(std::os::unix::net::UnixListener::bind(&installed.socket).unwrap());
-        // As after an `uninstall` without `--purge`.
-        let plugin = installed.plugins.join(cni::PLUGIN);
-        std::fs::remove_file(&plugin).unwrap();
-        std::os::unix::fs::symlink(root.path().join("gone"), &plugin).unwrap();
-        let error = remove_pods(&data_dir).unwrap_err().to_string();
-        assert!(error.contains("start it, and try again"), "{error}");
-        assert!(plugin.exists());
     }
 }

@@ -1,5 +1,8 @@
 //! `sampan check`: what works on this machine, what does not, and why. Leaves nothing behind.
 
+#[cfg(feature = "linux-containers")]
+mod linux;
+
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -16,16 +19,16 @@ use sampan_util::system::is_portable;
 use sampan_wasm::Budget;
 use sampan_wasm::artifact::Compiler;
 
+#[cfg(feature = "linux-containers")]
+use self::linux::linux_containers;
 use sampan_base::data_dir;
 use sampan_base::data_dir::SERVER_FILE;
 use sampan_base::error::CommandError;
-use sampan_base::features::LINUX_CONTAINERS;
 use sampan_base::mode::Mode;
 use sampan_config::args::CheckArgs;
 use sampan_config::installed::InstalledService;
 use sampan_config::pod_settings;
 use sampan_config::settings::API_PORT;
-use sampan_dev::rootless::{Machine, NO_LIMITS};
 
 /// How long a server on this machine may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,10 +93,12 @@ pub(super) fn run(args: CheckArgs) -> Result<ExitCode, CommandError> {
         port,
     ];
     findings.extend(limits);
-    findings.push(pod(&data_dir, agent));
-    findings.extend(programs);
+    // The test pod has the low priority of guests, so on a busy machine it may take minutes. The other findings do not wait for it.
     super::print(&report(&findings));
-    let failed = findings.iter().any(|finding| finding.outcome == Outcome::Fail);
+    let mut later = vec![pod(&data_dir, agent)];
+    later.extend(programs);
+    super::print(&report(&later));
+    let failed = findings.iter().chain(&later).any(|finding| finding.outcome == Outcome::Fail);
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
@@ -309,27 +314,9 @@ fn pod(data_dir: &Path, budget: Budget) -> Finding {
     }
 }
 
+#[cfg(not(feature = "linux-containers"))]
 fn linux_containers() -> Finding {
-    let what = "Linux containers";
-    if is_portable() {
-        return warn(what, "need Linux; containerd is not looked for in portable mode");
-    }
-    if !LINUX_CONTAINERS.is_built {
-        return pass(what, LINUX_CONTAINERS.missing());
-    }
-    match sampan_linux::find(None) {
-        Some(found) => pass(what, format!("by the runtime at {}", found.path().display())),
-        None => match Machine::examine() {
-            Ok(Machine { has_cgroups: true }) => pass(what, "by 'sampan dev --linux', without root"),
-            Ok(_) => warn(what, format!("by 'sampan dev --linux', without root, but {NO_LIMITS}")),
-            Err(error) => pass(
-                what,
-                format!(
-                    "none; WebAssembly pods need no container runtime. 'sampan dev --linux' starts one without root, but {error}"
-                ),
-            ),
-        },
-    }
+    pass("Linux containers", sampan_base::features::LINUX_CONTAINERS.missing())
 }
 
 fn kubectl() -> Finding {
