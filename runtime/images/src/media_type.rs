@@ -77,10 +77,13 @@ pub(crate) fn document(media_type: &str) -> Document {
 /// Classifies a configuration.
 pub(crate) fn config(media_type: &str) -> Config {
     match essence(media_type).as_str() {
-        "application/vnd.wasm.config.v0+json" | "application/vnd.wasm.config.v1+json" => Config::Wasm,
+        "application/vnd.wasm.config.v0+json"
+        | "application/vnd.wasm.config.v1+json"
+        | "application/vnd.module.wasm.config.v1+json" => Config::Wasm,
         IMAGE_CONFIG | "application/vnd.docker.container.image.v1+json" => Config::Image,
         SPIN => Config::Spin,
-        "application/vnd.oci.empty.v1+json" => Config::Empty,
+        // ORAS used the second one before version 1.1 of the specification.
+        "application/vnd.oci.empty.v1+json" | "application/vnd.unknown.config.v1+json" => Config::Empty,
         _ => Config::Other,
     }
 }
@@ -90,6 +93,7 @@ pub(crate) fn layer(media_type: &str) -> Layer {
     match essence(media_type).as_str() {
         "application/wasm"
         | "application/vnd.wasm.content.layer.v1+wasm"
+        | "application/vnd.module.wasm.content.layer.v1+wasm"
         | "application/vnd.bytecodealliance.wasm.component.layer.v0+wasm" => Layer::Module,
         "application/vnd.wasm.content.layer.v1+data" => Layer::SpinAsset,
         "application/vnd.wasm.content.bundle.v1.tar+gzip" => Layer::SpinArchive,

@@ -1,15 +1,12 @@
 //! The credentials that `docker login` has stored: in `config.json`, or with the credential helper that it names.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Secret;
 use sampan_cri::PullCredentials;
 use sampan_images::{Access, Reference};
-use sampan_kubelet::act::credentials::from_secret;
+use sampan_kubelet::act::credentials::matching;
 use sampan_util::bounded;
 use serde_json::Value;
 
@@ -19,12 +16,15 @@ pub(crate) fn access(name: &str) -> Access {
     let directory = directory.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")));
     let config = directory.and_then(|directory| bounded::read_small(directory.join("config.json")).ok());
     let reference = name.strip_prefix("oci://").unwrap_or(name).parse::<Reference>().ok();
-    let credentials = config.zip(reference).map(|(config, reference)| credentials(config, &reference));
+    let credentials = config.zip(reference).map(|(config, reference)| credentials(&config, &reference));
     Access { credentials: credentials.unwrap_or_default(), ..Access::default() }
 }
 
-fn credentials(config: Vec<u8>, reference: &Reference) -> Vec<PullCredentials> {
-    let parsed: Value = serde_json::from_slice(&config).unwrap_or_default();
+fn credentials(config: &[u8], reference: &Reference) -> Vec<PullCredentials> {
+    let warn = |error: &serde_json::Error| {
+        super::print_notice(&format!("Docker's config.json is not used: {error}"))
+    };
+    let parsed: Value = serde_json::from_slice(config).inspect_err(warn).unwrap_or_default();
     let server = match reference.domain() {
         "docker.io" => "https://index.docker.io/v1/",
         other => other,
@@ -33,13 +33,8 @@ fn credentials(config: Vec<u8>, reference: &Reference) -> Vec<PullCredentials> {
         parsed.get("credHelpers").and_then(|helpers| helpers.get(server)).or(parsed.get("credsStore"));
     let mut found =
         Vec::from_iter(helper.and_then(Value::as_str).and_then(|helper| call_helper(helper, server)));
-    // A pull secret has the same file in it.
-    let secret = Secret {
-        type_: Some("kubernetes.io/dockerconfigjson".to_owned()),
-        data: Some(BTreeMap::from([(".dockerconfigjson".to_owned(), ByteString(config))])),
-        ..Secret::default()
-    };
-    found.extend(from_secret(&secret, &reference.repository()));
+    let entries = parsed.get("auths").and_then(Value::as_object).cloned().unwrap_or_default();
+    found.extend(matching(entries.into_iter(), &reference.repository()));
     found
 }
 

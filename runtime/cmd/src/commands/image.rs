@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use sampan_cri::{ImageInfo, ImageService as _};
+use sampan_cri::{ImageInfo, ImageService as _, PullCredentials};
 use sampan_images::{ENGINE, ImageSource, Library, LibraryError, VolumeLibrary};
 use sampan_kubelet::paths::Paths;
 use sampan_kubelet::volumes::image as mounted;
@@ -52,12 +52,20 @@ pub(super) fn run(args: ImageArgs) -> Result<ExitCode, CommandError> {
         }
         mut command => {
             data_dir::prepare(&data_dir)?;
+            // The owner of the data directory may not read this user's files.
+            let logins = logins(&command);
             let _input = become_owner(&mut command, &data_dir)?;
-            execute(command, &data_dir).with_context(|| target::describe(&data_dir))?
+            execute(command, &data_dir, &logins).with_context(|| target::describe(&data_dir))?
         }
     };
     super::print(&text);
     Ok(ExitCode::SUCCESS)
+}
+
+/// The credentials of `docker login` for each image that the command pulls.
+fn logins(command: &ImageCommand) -> Vec<Vec<PullCredentials>> {
+    let ImageCommand::Pull { names, .. } = command else { return Vec::new() };
+    names.iter().map(|name| crate::bundle::access(name).credentials).collect()
 }
 
 /// Becomes the owner of the data directory, and points the command to where that user can read its input.
@@ -80,7 +88,11 @@ fn become_owner(command: &mut ImageCommand, data_dir: &Path) -> Result<Option<In
 }
 
 /// Returns the command's output.
-fn execute(command: ImageCommand, data_dir: &Path) -> Result<String, CommandError> {
+fn execute(
+    command: ImageCommand,
+    data_dir: &Path,
+    logins: &[Vec<PullCredentials>],
+) -> Result<String, CommandError> {
     let path = data_dir.join("images");
     let unusable = || format!("the images in {} cannot be used", path.display());
     let library = Arc::new(Library::open(&path).with_context(unusable)?);
@@ -104,7 +116,7 @@ fn execute(command: ImageCommand, data_dir: &Path) -> Result<String, CommandErro
             format!("{} {}\n", full_name(&name), short(&id))
         }
         ImageCommand::Pull { names, private_registry } => {
-            pull(&path, &names, &RegistriesFile::new(private_registry, data_dir), is_agent(data_dir))?
+            pull(&path, &names, logins, &RegistriesFile::new(private_registry, data_dir), is_agent(data_dir))?
         }
         ImageCommand::Compile { .. } => compile_built_in(&path)?,
         ImageCommand::Ls => {
@@ -159,14 +171,15 @@ fn import_volume(volumes: &VolumeLibrary, name: &str, file: &Path) -> Result<Str
 fn pull(
     images: &Path,
     names: &[String],
+    logins: &[Vec<PullCredentials>],
     registries: &RegistriesFile,
     is_agent: bool,
 ) -> Result<String, CommandError> {
     let store = store(images)?.with_registry(registries.client());
     let mut text = String::new();
     sampan_base::runtime::current_thread()?.block_on(async {
-        for name in names {
-            let info = image::with_progress(&importer(), &store, name, name, store.pull(name, &[])).await;
+        for (name, logins) in names.iter().zip(logins) {
+            let info = image::with_progress(&importer(), &store, name, name, store.pull(name, logins)).await;
             let info = info.map_err(|error| CommandError::new(error.to_string()))?;
             let compiled = image::compile(&importer(), &store, name, &info.id, is_agent).await;
             compiled.map_err(|error| CommandError::new(error.to_string()))?;

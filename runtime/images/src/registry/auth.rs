@@ -225,7 +225,13 @@ async fn token(
     match status {
         StatusCode::OK => {}
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            return Err(Failure::Denied("the user name or the password is wrong".to_owned()));
+            // Some token services also refuse a name that does not exist, whoever asks.
+            let why = match credentials {
+                None => "the repository does not exist, or requires credentials, and none were given",
+                Some(_) if status == StatusCode::UNAUTHORIZED => "the user name or the password is wrong",
+                Some(_) => "the repository does not exist, or the credentials are wrong or not valid for it",
+            };
+            return Err(Failure::Denied(format!("access denied: {why}")));
         }
         StatusCode::TOO_MANY_REQUESTS => {
             return Err(Failure::RateLimited(format!("the registry's token service returned {status}")));

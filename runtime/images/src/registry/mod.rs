@@ -86,6 +86,9 @@ pub(super) trait Destination: Send + Sync + 'static {
     /// refers to it from now on.
     fn find_current(&self, image: &Reference, digest: &Digest) -> Result<Option<Self::Stored>, LibraryError>;
 
+    /// Notes that the image with this digest is not for this store, so that [`Destination::find_current`] can say so.
+    fn refuse(&self, _image: &Reference, _digest: &Digest, _why: &str) {}
+
     /// Creates a directory for the OCI layout of an image that is being fetched.
     fn staging(&self) -> Result<tempfile::TempDir, LibraryError>;
 
@@ -269,18 +272,17 @@ impl<D: Destination> Pull<'_, D> {
         // A pod's pull secrets are for the image's own registry; a mirror gets the credentials from the node's file.
         let own = if endpoint.mirrors.is_none() { credentials } else { &[] };
         let mut candidates: Vec<_> = own.iter().cloned().map(Some).collect();
-        if candidates.is_empty() {
-            candidates.push(http.registries().credentials(&endpoint.base));
-        }
-        let mut last = Failure::NotFound;
+        // A login may have expired, and a public image needs none.
+        candidates.push(http.registries().credentials(&endpoint.base));
+        let mut first = None;
         for credentials in candidates {
             match self.by_session(&Session::new(http.clone(), endpoint.clone(), credentials)).await {
                 // Some registries respond with "not found" to clients without permission.
-                Err(failure @ (Failure::Denied(_) | Failure::NotFound)) => last = failure,
+                Err(failure @ (Failure::Denied(_) | Failure::NotFound)) => first = first.or(Some(failure)),
                 other => return other,
             }
         }
-        Err(last)
+        Err(first.unwrap_or(Failure::NotFound))
     }
 
     async fn by_session(&self, session: &Session) -> Result<D::Stored, Failure> {
@@ -298,9 +300,16 @@ impl<D: Destination> Pull<'_, D> {
         let destination = self.destination.clone();
         let staging = blocking(move || destination.staging()).await?;
         create_layout(staging.path(), &top)?;
-        self.fill(session, staging.path()).await?;
+        let filled = self.fill(session, staging.path()).await;
         let (destination, image) = (self.destination.clone(), self.image.clone());
-        Ok(blocking(move || destination.take(&image, staging.path())).await?)
+        let finish = move || {
+            if let Err(Failure::Unsupported(why)) = &filled {
+                destination.refuse(&image, &top.digest, why);
+            }
+            filled?;
+            Ok(destination.take(&image, staging.path())?)
+        };
+        tokio::task::spawn_blocking(finish).await.map_err(|error| Failure::Disk(error.to_string()))?
     }
 
     async fn find_current(&self, digest: Digest) -> Result<Option<D::Stored>, LibraryError> {

@@ -208,6 +208,7 @@ impl Session {
                 }
                 // After a server error for `HEAD`, it is the following `GET` that is repeated.
                 StatusCode::TOO_MANY_REQUESTS
+                | StatusCode::INTERNAL_SERVER_ERROR
                 | StatusCode::BAD_GATEWAY
                 | StatusCode::SERVICE_UNAVAILABLE
                 | StatusCode::GATEWAY_TIMEOUT

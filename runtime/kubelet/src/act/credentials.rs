@@ -1,4 +1,4 @@
-//! Credentials for registries, from a pod's `imagePullSecrets`.
+//! Credentials for registries, from a pod's `imagePullSecrets`. They match an image as in the keyring of Kubernetes' kubelet.
 
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use sampan_cri::PullCredentials;
@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::env::ReferencedNames;
 use crate::pod::spec;
 
-/// The credentials in a pod's pull secrets that match an image, in the order of the secrets. A secret that
+/// The credentials in a pod's pull secrets that match an image, the most specific first. A secret that
 /// does not exist is skipped, as Kubernetes does.
 pub async fn of_pod(context: &Context, pod: &Pod, image: &str) -> Vec<PullCredentials> {
     let names = spec::spec(pod).and_then(|spec| spec.image_pull_secrets.as_deref()).unwrap_or_default();
@@ -20,18 +20,40 @@ pub async fn of_pod(context: &Context, pod: &Pod, image: &str) -> Vec<PullCreden
         ..Default::default()
     };
     let Ok(refs) = context.objects.fetch(spec::namespace(pod), &wanted).await else { return Vec::new() };
-    names
-        .iter()
-        .filter_map(|reference| refs.secret(&reference.name).ok())
-        .flat_map(|secret| from_secret(secret, image))
-        .collect()
+    let secrets = names.iter().filter_map(|reference| refs.secret(&reference.name).ok());
+    matching(secrets.filter_map(entries).flatten(), image)
 }
 
 /// The credentials in one secret that match an image, the most specific first.
 pub fn from_secret(secret: &Secret, image: &str) -> Vec<PullCredentials> {
+    matching(entries(secret).into_iter().flatten(), image)
+}
+
+/// The credentials among the entries of `auths` that match an image, the most specific first.
+pub fn matching(entries: impl Iterator<Item = (String, Value)>, image: &str) -> Vec<PullCredentials> {
+    let repository = repository(image);
+    let mut keyring: Vec<_> =
+        entries.filter_map(|(registry, entry)| Some((key(&registry), credentials(&entry)?))).collect();
+    // In this order, a path comes before its host, and a name before a wildcard.
+    keyring.sort_by(|(one, _), (other, _)| other.cmp(one));
+    let found = |fits: &dyn Fn(&str) -> bool| {
+        Vec::from_iter(
+            keyring.iter().filter(|(key, _)| fits(key)).map(|(_, credentials)| credentials.clone()),
+        )
+    };
+    let named = found(&|key| matches(key, &repository));
+    if named.is_empty() && repository.starts_with("docker.io/") {
+        // `docker login` stores Docker Hub's credentials under this name.
+        return found(&|key| key == "index.docker.io");
+    }
+    named
+}
+
+/// The registries in a pull secret, each with its credentials.
+fn entries(secret: &Secret) -> Option<Map<String, Value>> {
     let data =
         |key: &str| secret.data.as_ref().and_then(|data| data.get(key)).map(|value| value.0.as_slice());
-    let auths: Option<Map<String, Value>> = match secret.type_.as_deref() {
+    match secret.type_.as_deref() {
         Some("kubernetes.io/dockerconfigjson") => data(".dockerconfigjson")
             .and_then(|text| serde_json::from_slice::<Value>(text).ok())
             .and_then(|config| config.get("auths").and_then(Value::as_object).cloned()),
@@ -39,14 +61,7 @@ pub fn from_secret(secret: &Secret, image: &str) -> Vec<PullCredentials> {
             data(".dockercfg").and_then(|text| serde_json::from_slice(text).ok())
         }
         _ => None,
-    };
-    let mut fitting: Vec<(usize, PullCredentials)> = auths
-        .into_iter()
-        .flatten()
-        .filter_map(|(registry, entry)| Some((match_length(&registry, image)?, credentials(&entry)?)))
-        .collect();
-    fitting.sort_by_key(|(length, _)| std::cmp::Reverse(*length));
-    fitting.into_iter().map(|(_, credentials)| credentials).collect()
+    }
 }
 
 fn credentials(entry: &Value) -> Option<PullCredentials> {
@@ -62,27 +77,46 @@ fn credentials(entry: &Value) -> Option<PullCredentials> {
     }
 }
 
-/// The length of the match between a registry entry of a configuration and an image; longer is more specific.
-fn match_length(registry: &str, image: &str) -> Option<usize> {
-    let registry = registry.trim_start_matches("https://").trim_start_matches("http://");
-    let registry = registry.trim_end_matches('/').trim_end_matches("/v1").trim_end_matches("/v2");
-    let registry = if registry == "index.docker.io" { "docker.io" } else { registry };
-    let first = image.split('/').next().unwrap_or_default();
-    let named = image.contains('/') && (first.contains(['.', ':']) || first == "localhost");
-    let full = if named { image.to_owned() } else { format!("docker.io/{image}") };
+/// A registry's host and path, without the scheme and the API's version.
+fn key(registry: &str) -> String {
+    let registry = registry.split_once("://").map_or(registry, |(_, rest)| rest);
     let (host, path) = registry.split_once('/').unwrap_or((registry, ""));
-    let (image_host, image_path) = full.split_once('/')?;
-    let path_fits = path.is_empty()
-        || image_path
-            .strip_prefix(path)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', ':', '@']));
-    (host_matches(host, image_host) && path_fits).then_some(registry.len())
+    match path.strip_prefix("v1/").or_else(|| path.strip_prefix("v2/")).unwrap_or(path) {
+        "" | "v1" | "v2" => host.to_owned(),
+        path => format!("{host}/{path}"),
+    }
 }
 
-/// Hosts match by labels; `*` stands for one label.
-fn host_matches(pattern: &str, host: &str) -> bool {
-    let (pattern, host): (Vec<&str>, Vec<&str>) = (pattern.split('.').collect(), host.split('.').collect());
-    pattern.len() == host.len() && pattern.iter().zip(&host).all(|(want, have)| *want == "*" || want == have)
+/// An image's full name without its tag or digest.
+fn repository(image: &str) -> String {
+    let (host, path) = match image.split_once('/') {
+        Some(("index.docker.io", path)) => ("docker.io", path),
+        Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
+        _ => ("docker.io", image),
+    };
+    let path = path.split([':', '@']).next().unwrap_or_default();
+    let library = if host == "docker.io" && !path.contains('/') { "library/" } else { "" };
+    format!("{host}/{library}{path}")
+}
+
+/// Whether a key has the repository's port, a prefix of its path, and a glob for each label of its host.
+fn matches(key: &str, repository: &str) -> bool {
+    fn parts(name: &str) -> (Vec<&str>, &str, &str) {
+        let (authority, path) = name.split_once('/').unwrap_or((name, ""));
+        let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
+        (host.split('.').collect(), port, path)
+    }
+
+    let (globs, key_port, prefix) = parts(key);
+    let (labels, port, path) = parts(repository);
+    // The brackets of an IPv6 address are no glob.
+    let fits = |(glob, label): (&&str, &&str)| {
+        glob == label || glob::Pattern::new(glob).is_ok_and(|glob| glob.matches(label))
+    };
+    key_port == port
+        && path.starts_with(prefix)
+        && globs.len() == labels.len()
+        && globs.iter().zip(&labels).all(fits)
 }
 
 #[cfg(test)]
@@ -93,19 +127,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registries_match_by_host_and_path() {
+    fn registries_match_as_in_kubernetes() {
         for (registry, image, fits) in [
             ("https://index.docker.io/v1/", "sampan/hello", true),
+            ("https://index.docker.io/v1/", "ghcr.io/a/b", false),
             ("docker.io", "hello:1", true),
+            ("docker.io/library", "hello:1", true),
+            ("docker.io/me", "index.docker.io/me/app", true),
             ("ghcr.io", "ghcr.io/a/b:1", true),
-            ("ghcr.io/a", "ghcr.io/a/b:1", true),
-            ("ghcr.io/a", "ghcr.io/ab/b:1", false),
+            ("ghcr.io/a", "ghcr.io/ab/b:1", true),
+            ("ghcr.io/a/", "ghcr.io/ab/b:1", false),
+            ("https://ghcr.io/v2/a", "ghcr.io/a/b@sha256:00", true),
             ("*.example.com", "r.example.com/x", true),
             ("*.example.com", "example.com/x", false),
+            ("*.example.com", "a.b.example.com/x", false),
+            ("eu-*.example.*:5000", "eu-1.example.org:5000/x", true),
+            ("registry.*", "registry.example:5000/x", false),
+            ("[fd00::1]:5000", "[fd00::1]:5000/x", true),
             ("host:5000", "host:5000/x", true),
             ("host", "host:5000/x", false),
         ] {
-            assert_eq!(match_length(registry, image).is_some(), fits, "{registry} {image}");
+            let entry = (registry.to_owned(), json!({ "auth": "YTpi" }));
+            assert_eq!(
+                matching(std::iter::once(entry), image).len(),
+                usize::from(fits),
+                "{registry} {image}"
+            );
         }
     }
 
@@ -113,7 +160,7 @@ mod tests {
     fn the_most_specific_credentials_come_first() {
         let config = json!({ "auths": {
             "ghcr.io": { "auth": "YTpi" }, "ghcr.io/team": { "username": "c", "password": "d" },
-            "quay.io": { "auth": "eDp5" }, "ghcr.io/te": { "auth": "bm8=" },
+            "quay.io": { "auth": "eDp5" }, "*.io": { "auth": "bm86" },
             "https://ghcr.io/v2/": { "identitytoken": "t" }
         } });
         let secret: Secret = serde_json::from_value(json!({
@@ -125,6 +172,6 @@ mod tests {
             .into_iter()
             .map(|c| format!("{}:{}{}", c.username, c.password, c.identity_token))
             .collect();
-        assert_eq!(found, ["c:d", "a:b", ":t"]);
+        assert_eq!(found, ["c:d", "a:b", ":t", "no:"]);
     }
 }

@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use sampan_util::json::text;
 use serde_json::Value;
 
 use super::key::Key;
@@ -11,10 +12,6 @@ use crate::Digest;
 const STATEMENT_TYPE: &str = "application/vnd.in-toto+json";
 /// The predicate of a signature. Other statements by the same key, such as a report of vulnerabilities, do not count.
 const SIGNATURE_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
-
-fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
 
 fn signer(message: &[u8], signature: &str, keys: &[Key]) -> Option<Digest> {
     let signature = STANDARD.decode(signature).ok()?;

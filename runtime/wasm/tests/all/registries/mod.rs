@@ -121,7 +121,8 @@ async fn only_what_this_node_needs_is_fetched() {
     let error = node.pull(&mock.image("busybox")).await.unwrap_err();
     assert!(matches!(&error, ImageError::Unsupported { .. }), "{error}");
     assert!(error.to_string().contains("container image for linux/amd64, linux/arm/v7"), "{error}");
-    assert_eq!(mock.paths().len(), 1);
+    assert_eq!(node.refusal(&mock.image("busybox")).await, error.to_string());
+    assert_eq!(mock.paths().len(), 1, "the second pull asks only for the digest");
 
     let wasm = layout.artifact(&module(1));
     let wasm = with(wasm, &json!({"platform": {"os": "wasip1", "architecture": "wasm"}}));
@@ -134,6 +135,26 @@ async fn only_what_this_node_needs_is_fetched() {
     let refusal = node.refusal(&mock.image("single")).await;
     assert!(refusal.contains("container image for linux/arm64"), "{refusal}");
     assert_eq!(mock.paths().len(), 7);
+}
+
+#[tokio::test]
+async fn what_oras_and_older_tools_push_is_pulled() {
+    let layout = Layout::new();
+    let mock = Mock::start(&layout, |_, reply| reply).await;
+    let older_layer = "application/vnd.module.wasm.content.layer.v1+wasm";
+    for (config_type, config, layer_type) in [
+        ("application/vnd.oci.empty.v1+json", "{}", oci::TAR),
+        ("application/vnd.unknown.config.v1+json", "{}", oci::TAR),
+        (oci::IMAGE, "", oci::TAR),
+        ("application/vnd.wasm.config.v1+json", "", oci::MODULE),
+        ("application/vnd.module.wasm.config.v1+json", r#"{"type": "filter"}"#, older_layer),
+    ] {
+        let config = layout.blob(config_type, config.as_bytes());
+        let manifest = layout.manifest(&config, &[layout.blob(layer_type, &module(1))]);
+        layout.index(std::slice::from_ref(&manifest));
+        let pulled = Node::new("").pull(&mock.image("app")).await;
+        assert_eq!(pulled.unwrap().id, manifest["digest"].as_str().unwrap(), "{config_type}");
+    }
 }
 
 #[tokio::test]
@@ -237,6 +258,8 @@ async fn tokens_are_requested_and_renewed() {
     let image = mock.image("app");
     let denied = node.store.pull(&image, &[user("me", "wrong")]).await.unwrap_err().to_string();
     assert!(denied.contains("the user name or the password is wrong"), "{denied}");
+    let anonymous = node.refusal(&image).await;
+    assert!(anonymous.contains("requires credentials, and none were given"), "{anonymous}");
     // All of a pod's secrets are tried.
     node.store.pull(&image, &[user("me", "wrong"), user("me", "secret")]).await.unwrap();
 
@@ -325,8 +348,12 @@ async fn a_node_with_a_data_cap_gives_a_download_that_always_breaks_a_rest_and_s
         meter.set_annotated(Plan { cap: Some(Cap::Bytes(cap)), reset_day: None });
         let client = Registry::new(Arc::new(|| Registries::parse(""))).with_meter(meter.clone());
         node.store = node.store.with_registry(client);
+        let begun = std::time::Instant::now();
         let refusal = node.refusal(&mock.image("app")).await;
         let used = meter.used().of(Use::Downloads);
+        // The first pause has four seconds. If it passes during a slow attempt, another one is due.
+        let is_another_due = why == "were discarded" && begun.elapsed().as_secs() >= 4;
+        let most = if is_another_due { most + (1 << 20) } else { most };
         assert!(refusal.contains(why) && (300_000..most).contains(&used), "{used}: {refusal}");
     }
 }
