@@ -20,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 const BASE_DELAY: Duration = Duration::from_millis(5);
 /// Longest delay after repeated failures.
 const MAX_DELAY: Duration = Duration::from_secs(60);
+/// The longest wait for a key. An object may ask for one that the clock cannot represent, and its worker then asks again.
+const MAX_WAIT: Duration = Duration::from_hours(365 * 24);
 
 struct State<T> {
     /// Ready keys, oldest first.
@@ -88,7 +90,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         if delay.is_zero() {
             return self.add(key);
         }
-        if self.state.lock().delay(key, Instant::now() + delay) {
+        if self.state.lock().delay(key, Instant::now() + delay.min(MAX_WAIT)) {
             self.wake.notify_one();
         }
     }
@@ -284,6 +286,14 @@ mod tests {
         assert_eq!(queue.next().await, "a");
         queue.done(&"a");
         assert!(queue.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delay_beyond_the_clock_is_shortened() {
+        let (queue, begun) = (WorkQueue::new(), Instant::now());
+        queue.add_after("a", Duration::MAX);
+        assert_eq!(queue.next().await, "a");
+        assert!(begun.elapsed() >= MAX_WAIT);
     }
 
     #[tokio::test]

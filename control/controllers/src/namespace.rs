@@ -30,6 +30,8 @@ pub struct Remaining {
     pub resource: ApiResource,
     /// How many objects there are.
     pub objects: usize,
+    /// How many of them have ended, and are held only by their Job. It may keep a pod until it has replaced it, which it cannot here.
+    pub held_by_jobs: usize,
     /// Finalizers that hold them, and how many objects each.
     pub finalizers: Vec<(String, usize)>,
 }
@@ -167,7 +169,8 @@ fn explain(error: &ControllerError) -> String {
     }
 }
 
-/// What is left, and the lists that failed. As long as there are pods, nothing else is looked at.
+/// What is left, and the lists that failed. As long as there are pods, nothing else is looked at, unless they only wait for
+/// their Jobs.
 async fn observe(
     client: &kube::Client,
     namespace: &str,
@@ -183,7 +186,7 @@ async fn observe(
                 Err(error) => failures.push(error),
             }
         }
-        if !remaining.is_empty() || !failures.is_empty() {
+        if remaining.iter().any(|found| found.objects > found.held_by_jobs) || !failures.is_empty() {
             break;
         }
     }
@@ -197,8 +200,13 @@ async fn list(
 ) -> Result<Remaining, ControllerError> {
     let api = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource);
     let (mut objects, mut finalizers) = (0, Vec::<(String, usize)>::new());
+    let mut held_by_jobs = 0;
     let listed = crate::pages::for_each_metadata(&api, &mut |meta| {
         objects += 1;
+        let has_ended = meta.deletion_grace_period_seconds == Some(0);
+        if has_ended && meta.finalizers.as_deref().is_some_and(|all| all == [crate::job::FINALIZER]) {
+            held_by_jobs += 1;
+        }
         for finalizer in meta.finalizers.into_iter().flatten() {
             match finalizers.iter_mut().find(|(name, _)| *name == finalizer) {
                 Some((_, count)) => *count += 1,
@@ -208,7 +216,7 @@ async fn list(
     })
     .await;
     listed.map_err(ControllerError::api(format!("listing {} of namespace {namespace}", resource.plural)))?;
-    Ok(Remaining { resource, objects, finalizers })
+    Ok(Remaining { resource, objects, held_by_jobs, finalizers })
 }
 
 async fn delete_all(
@@ -290,7 +298,7 @@ mod tests {
 
     fn pods() -> Remaining {
         let resource = ApiResource::erase::<k8s_openapi::api::core::v1::Pod>(&());
-        Remaining { resource, objects: 2, finalizers: vec![("x.io/f".to_owned(), 1)] }
+        Remaining { resource, objects: 2, held_by_jobs: 0, finalizers: vec![("x.io/f".to_owned(), 1)] }
     }
 
     #[test]

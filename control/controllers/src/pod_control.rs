@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
-use kube::api::{Api, DeleteParams, PostParams, Preconditions};
+use kube::api::{Api, DeleteParams, ObjectMeta, PostParams, Preconditions};
 use parking_lot::Mutex;
 use sampan_client::shared::Watched;
 use sampan_client::{CachedPod, EventType, ObjectKey, Reader, Recorder, WriteRevision};
@@ -102,6 +102,15 @@ impl<K: Owner> PodControl<'_, K> {
             let (api, pod) = (api.clone(), pod(number));
             async move {
                 let made = api.create(&PostParams::default(), &pod).await;
+                // Hundreds of whole pods would take much memory.
+                let made = made.map(|made| Pod {
+                    metadata: ObjectMeta {
+                        name: made.metadata.name,
+                        resource_version: made.metadata.resource_version,
+                        ..ObjectMeta::default()
+                    },
+                    ..Pod::default()
+                });
                 made.map_err(|error| (pod.metadata.name.clone().unwrap_or_default(), error))
             }
         })

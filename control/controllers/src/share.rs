@@ -9,5 +9,5 @@ pub(crate) fn share(value: &IntOrString, whole: i32, round: i64) -> i32 {
         IntOrString::Int(number) => return *number,
         IntOrString::String(text) => text.trim_end_matches('%').parse().unwrap_or_default(),
     };
-    i32::try_from((i64::from(whole) * percent + round) / 100).unwrap_or(i32::MAX)
+    i32::try_from(i64::from(whole).saturating_mul(percent).saturating_add(round) / 100).unwrap_or(i32::MAX)
 }

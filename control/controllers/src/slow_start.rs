@@ -4,6 +4,9 @@ use std::future::Future;
 
 use tokio::task::JoinSet;
 
+/// The most writes at a time. Each holds its object, which may have a megabyte.
+const MAX_BATCH: usize = 16;
+
 /// Runs `make` `count` times, in batches that double as long as all goes well: what the API refuses once
 /// it will refuse a thousand times. `make` gets the number of the object that it makes. Returns what was
 /// made and the first failure.
@@ -24,7 +27,7 @@ where
                 Err(_) => return (made, failed),
             }
         }
-        batch *= 2;
+        batch = (batch * 2).min(MAX_BATCH);
     }
     (made, failed)
 }

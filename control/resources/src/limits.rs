@@ -1,11 +1,12 @@
 //! The limits of this process: address space, memory maps and open files.
 
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use rustix::process::{Resource, getrlimit};
 
 use crate::Pool;
-pub use crate::system::{memory_maps, open_files, raise_memory_maps, restore_memory_maps};
+pub use crate::system::{memory_maps, raise_memory_maps, restore_memory_maps};
 
 /// So many maps are enough for all pods that fit into the largest address space.
 pub(crate) const SUFFICIENT_MAPS: u64 = 1_048_576;
@@ -25,6 +26,22 @@ pub fn address_space() -> u64 {
 /// The size of the address space near whose end an address lies: a power of two, or for a 32-bit process whole GiB.
 pub(crate) fn address_space_around(address: u64) -> u64 {
     if address < 1 << 32 { address.next_multiple_of(1 << 30) } else { address.next_power_of_two() }
+}
+
+static KEEPS_LIMIT_OF_OPEN_FILES: AtomicBool = AtomicBool::new(false);
+
+/// Makes [`open_files`] leave the limit as it is, because the process belongs to a program that embeds sampan.
+pub fn keep_limit_of_open_files() {
+    KEEPS_LIMIT_OF_OPEN_FILES.store(true, Relaxed);
+}
+
+/// How many files this process may have open. Raises the soft limit first, unless it must be kept.
+#[must_use]
+pub fn open_files() -> u64 {
+    if KEEPS_LIMIT_OF_OPEN_FILES.load(Relaxed) {
+        return getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    }
+    crate::system::open_files()
 }
 
 /// The descriptors for pods and their clients. The others are the reserve for the API, the store, links between

@@ -8,31 +8,42 @@ use super::sets::Set;
 /// One step of a rolling update: the newest set grows as far as the surge allows, the others shrink
 /// as far as enough pods stay available.
 pub(super) fn roll(newest: &mut Set, old: &mut [Set], limits: &Limits) {
-    let total = |newest: &Set, old: &[Set]| newest.replicas + old.iter().map(|set| set.replicas).sum::<i32>();
     // A set that was scaled down has made room only when it has deleted its pods.
-    let old_pods: i32 = old.iter().map(|set| set.replicas.max(set.actual())).sum();
+    let old_pods = sum(old, |set| set.replicas.max(set.actual()));
     let room = match old.iter().all(Set::is_observed) {
-        true => (limits.replicas + limits.surge - newest.replicas - old_pods).max(0),
+        true => {
+            (i64::from(limits.replicas) + i64::from(limits.surge) - i64::from(newest.replicas) - old_pods)
+                .max(0)
+        }
         false => 0,
     };
-    let grown = limits.replicas.min(newest.replicas + room);
+    let grown = limits.replicas.min(clamped(i64::from(newest.replicas) + room));
     if grown != newest.replicas {
         newest.resize(grown, limits.replicas, limits.surge);
     }
     // New pods that are not available yet are missing as long as old ones cover for them.
-    let starting = newest.replicas - newest.remaining_available();
-    let mut spare = total(newest, old) - limits.min_available() - starting;
+    let covering = sum(old, |set| set.replicas) + i64::from(newest.remaining_available());
+    let mut spare = clamped(covering - i64::from(limits.min_available()));
     // First pods that take no requests, or they would hold up the rollout.
     for set in old.iter_mut() {
         let broken = (set.replicas - set.remaining_available()).min(spare);
         spare -= shrink(set, broken, limits);
     }
-    let available = newest.remaining_available() + old.iter().map(Set::remaining_available).sum::<i32>();
-    let mut spare = spare.min(available - limits.min_available());
+    let available = i64::from(newest.remaining_available()) + sum(old, Set::remaining_available);
+    let mut spare = spare.min(clamped(available - i64::from(limits.min_available())));
     for set in old {
         let working = set.replicas.min(spare);
         spare -= shrink(set, working, limits);
     }
+}
+
+/// Each set may have the largest number that an `i32` holds.
+fn sum(sets: &[Set], count: fn(&Set) -> i32) -> i64 {
+    sets.iter().map(|set| i64::from(count(set))).sum()
+}
+
+fn clamped(count: i64) -> i32 {
+    i32::try_from(count).unwrap_or(if count < 0 { i32::MIN } else { i32::MAX })
 }
 
 /// Takes pods from a set; returns how many.
@@ -87,22 +98,22 @@ pub(super) fn proportionally(newest: &mut Option<Set>, old: &mut [Set], limits: 
 
 /// Gives each set its share of what is added or taken away; the largest gets the rest.
 fn spread(sets: &mut [&mut Set], limits: &Limits) {
-    let allowed = if limits.replicas > 0 { limits.replicas + limits.surge } else { 0 };
-    let to_add = allowed - sets.iter().map(|set| set.replicas).sum::<i32>();
+    let allowed = if limits.replicas > 0 { limits.replicas.saturating_add(limits.surge) } else { 0 };
+    let to_add = i64::from(allowed) - sets.iter().map(|set| i64::from(set.replicas)).sum::<i64>();
     let by_size = Set::by_size(to_add > 0);
     sets.sort_by(|a, b| by_size(a, b));
     let mut added = 0;
     let mut sizes: Vec<i32> = Vec::with_capacity(sets.len());
     for set in sets.iter() {
         let rest = to_add - added;
-        let share = share(set, limits, allowed);
+        let share = i64::from(share(set, limits, allowed));
         let share = if to_add > 0 { share.min(rest) } else { share.max(rest) };
         let share = if to_add == 0 || rest == 0 { 0 } else { share };
         added += share;
-        sizes.push(set.replicas + share);
+        sizes.push(clamped(i64::from(set.replicas) + share));
     }
     if let Some(largest) = sizes.first_mut() {
-        *largest = (*largest + to_add - added).max(0);
+        *largest = clamped(i64::from(*largest) + to_add - added).max(0);
     }
     for (set, size) in sets.iter_mut().zip(sizes) {
         set.resize(size, limits.replicas, limits.surge);

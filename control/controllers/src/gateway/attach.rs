@@ -1,5 +1,6 @@
 //! Listeners of gateways, and which routes may attach to them.
 
+pub(super) use sampan_util::json::text;
 use serde_json::Value;
 
 use super::conditions::Condition;
@@ -20,11 +21,6 @@ pub(super) struct Listener<'a> {
     pub(super) resolved: Condition,
     /// The number of attached routes.
     pub(super) routes: usize,
-}
-
-/// The string at a JSON pointer; empty if there is none.
-pub(super) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The elements of the list at a JSON pointer; empty if there is none.

@@ -13,8 +13,6 @@ use crate::pods;
 
 /// The label of a node with a metered link.
 const LINK_LABEL: &str = "sampan.dev/link";
-/// The first version whose nodes pull the images that an annotation names.
-const FIRST_VERSION: (u64, u64) = (0, 5);
 
 /// The pod that is to replace an old one.
 pub(super) struct Successor<'a> {
@@ -36,8 +34,7 @@ pub(super) struct Verdict {
 /// do: Kubernetes' conformance tests expect that a pod is replaced by one whose image does not exist.
 pub(super) fn applies(workload: &ObjectMeta, node: &Node) -> bool {
     let choice = workload.annotations.as_ref().and_then(|all| all.get(PULL_FIRST));
-    let is_wanted = choice.and_then(|choice| choice.parse().ok()).unwrap_or_else(|| is_remote(node));
-    is_wanted && crate::stand_in::sampan_version(node).is_some_and(|version| version >= FIRST_VERSION)
+    choice.and_then(|choice| choice.parse().ok()).unwrap_or_else(|| is_remote(node))
 }
 
 /// Whether a node is at a site, metered or autonomous.
@@ -121,25 +118,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_wait_on_remote_nodes_that_can_pull_ahead_unless_their_workload_says_otherwise() {
+    fn pods_wait_on_remote_nodes_unless_their_workload_says_otherwise() {
         let site = json!({"labels": {sites::LABEL: "a"}});
         let autonomous = |value: &str| json!({"annotations": {autonomy::ANNOTATION: value}});
-        for (metadata, version, choice, expected) in [
-            (json!({}), "0.5.0", None, false),
-            (json!({}), "0.5.0", Some("true"), true),
-            (site.clone(), "0.5.0", None, true),
-            (site.clone(), "0.10.1", Some("maybe"), true),
-            (site.clone(), "0.5.0", Some("false"), false),
-            (site, "0.4.0", Some("true"), false),
-            (json!({"labels": {LINK_LABEL: "metered"}}), "1.0.0", None, true),
-            (autonomous("30d"), "0.5.0", None, true),
-            (autonomous("false"), "0.5.0", None, false),
+        for (metadata, choice, expected) in [
+            (json!({}), None, false),
+            (json!({}), Some("true"), true),
+            (site.clone(), None, true),
+            (site.clone(), Some("maybe"), true),
+            (site, Some("false"), false),
+            (json!({"labels": {LINK_LABEL: "metered"}}), None, true),
+            (autonomous("30d"), None, true),
+            (autonomous("false"), None, false),
         ] {
-            let status = json!({"nodeInfo": {"kubeletVersion": format!("v1.35.0+sampan.{version}")}});
-            let node = from_value(json!({"metadata": metadata, "status": status})).unwrap();
+            let node = from_value(json!({"metadata": metadata})).unwrap();
             let annotations = choice.map(|choice| [(PULL_FIRST.to_owned(), choice.to_owned())].into());
             let workload = ObjectMeta { annotations, ..ObjectMeta::default() };
-            assert_eq!(applies(&workload, &node), expected, "{metadata} {version} {choice:?}");
+            assert_eq!(applies(&workload, &node), expected, "{metadata} {choice:?}");
         }
     }
 

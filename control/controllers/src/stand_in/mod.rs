@@ -54,6 +54,6 @@ pub use report::{Report, status_patch};
 pub(crate) use scene::Scene;
 pub use scene::{Notice, end_gracefully, is_removable};
 pub use seats::ANNOTATION;
-pub(crate) use seats::{is_kept_by_its_site, sampan_version};
+pub(crate) use seats::is_kept_by_its_site;
 pub(crate) use workload::revision_of;
 pub use workload::{DaemonSetShare, DeploymentShare, Share, StatefulSetShare, Workload};

@@ -15,9 +15,8 @@ use crate::node_lifecycle::plan::{is_offline, lost_since};
 use crate::ownership::controller_of;
 use crate::pods;
 
-/// The annotation by which a node says that it can stand in. A downgrade leaves it on the Node, so the version counts too.
+/// The annotation by which a node says that it can stand in.
 pub const ANNOTATION: &str = "sampan.dev/stand-in";
-const FIRST_VERSION: (u64, u64) = (0, 6);
 
 /// A Delegation has its node's name in a label.
 const MAX_NODE_NAME: usize = 63;
@@ -75,13 +74,6 @@ pub(super) struct Observed<'a> {
     pub(super) now: Timestamp,
 }
 
-/// The major and minor version of sampan on a node, whose kubelet reports one like `v1.35.0+sampan.0.5.0`.
-pub(crate) fn sampan_version(node: &Node) -> Option<(u64, u64)> {
-    let (_, own) = node.status.as_ref()?.node_info.as_ref()?.kubelet_version.split_once("+sampan.")?;
-    let mut numbers = own.split('.').map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
-}
-
 fn annotation<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
     node.metadata.annotations.as_ref()?.get(name).map(String::as_str)
 }
@@ -95,7 +87,7 @@ fn autonomy(node: &Node) -> Option<Autonomy> {
 /// Whether a node stands in for the controllers.
 pub(super) fn stands_in(node: &Node) -> bool {
     let is_remote = site_of(node.metadata.labels.as_ref()).is_some() || autonomy(node).is_some();
-    let is_able = annotation(node, ANNOTATION).is_some() && sampan_version(node) >= Some(FIRST_VERSION);
+    let is_able = annotation(node, ANNOTATION).is_some();
     is_remote && is_able && node.metadata.name.as_ref().is_some_and(|name| name.len() <= MAX_NODE_NAME)
 }
 

@@ -102,12 +102,11 @@ fn the_surge_of_an_update_adds_no_replica() {
 }
 
 #[test]
-fn a_node_of_another_version_or_without_a_site_gets_no_seat() {
-    let (mut downgraded, mut central) = (online("a"), online("a"));
-    downgraded.status.as_mut().unwrap().node_info.as_mut().unwrap().kubelet_version =
-        "v1.35.0+sampan.0.5.0".into();
+fn a_node_that_cannot_stand_in_or_has_no_site_gets_no_seat() {
+    let (mut unable, mut central) = (online("a"), online("a"));
+    unable.metadata.annotations = None;
     central.metadata.labels = None;
-    for node in [downgraded, central] {
+    for node in [unable, central] {
         assert_eq!(seats(Demand::Replicas(1), &[node], &[bound("p", "a")], &[]), "");
     }
 }

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sampan_client::CachedPod;
 
 use super::claims::ClaimsByName;
@@ -44,20 +43,19 @@ pub(crate) fn step(share: &StatefulSetShare, scene: &mut Scene<'_>) {
             }
         }
     }
-    let mut pods = scene.pods_of(&set.metadata);
+    let pods = scene.pods_of(&set.metadata);
     let kept = if scene.may_stop_old_pods { &[] } else { pods.as_slice() };
     let waiting: Waiting = kept.iter().map(Arc::as_ref).collect();
-    let number = |value: Option<i32>| value.and_then(|value| u32::try_from(value).ok());
-    let start = number(spec.ordinals.as_ref().and_then(|ordinals| ordinals.start)).unwrap_or(0);
-    let end = start.saturating_add(number(spec.replicas).unwrap_or(1));
-    for ordinal in (start..end).filter(|ordinal| !share.ordinals.contains(ordinal)) {
-        if pods.iter().all(|pod| identity::ordinal(set, pod) != Some(ordinal)) {
-            pods.push(foreign_pod(set, &update, ordinal));
-        }
-    }
-    let (claims, now) = (ClaimsByName::new(), scene.clock.now());
-    let plan =
-        plan(Observed { set, current: &current, update: &update, pods, waiting: &waiting, claims, now });
+    let plan = plan(Observed {
+        set,
+        current: &current,
+        update: &update,
+        pods,
+        share: Some(&share.ordinals),
+        waiting: &waiting,
+        claims: ClaimsByName::new(),
+        now: scene.clock.now(),
+    });
     for pod in &plan.delete {
         scene.delete(set, pod);
     }
@@ -65,21 +63,4 @@ pub(crate) fn step(share: &StatefulSetShare, scene: &mut Scene<'_>) {
         scene.create(set, pod);
     }
     scene.again(plan.again);
-}
-
-/// Stands for the pod of another node. It looks healthy and updated, so the plan neither touches it nor waits for it.
-fn foreign_pod(set: &StatefulSet, update: &Revision, ordinal: u32) -> Arc<CachedPod> {
-    let ready = PodCondition {
-        type_: "Ready".to_owned(),
-        status: "True".to_owned(),
-        last_transition_time: Some(Time(Timestamp::UNIX_EPOCH)),
-        ..PodCondition::default()
-    };
-    let status = PodStatus {
-        phase: Some("Running".to_owned()),
-        conditions: Some(vec![ready]),
-        ..PodStatus::default()
-    };
-    let metadata = identity::pod(set, &PodTemplateSpec::default(), &update.name, ordinal).metadata;
-    Arc::new(Pod { metadata, spec: None, status: Some(status) }.into())
 }

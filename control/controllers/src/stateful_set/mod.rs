@@ -153,8 +153,16 @@ impl Controller {
         let waiting = &self.images.sync(&self.recorder, set.as_ref(), next, &pods).await;
         let now = Timestamp::now();
         let claims = if has_claims { self.claims_by_name(&key.namespace) } else { ClaimsByName::new() };
-        let plan =
-            plan(Observed { set: &set, current: &current, update: &update, pods, waiting, claims, now });
+        let plan = plan(Observed {
+            set: &set,
+            current: &current,
+            update: &update,
+            pods,
+            share: None,
+            waiting,
+            claims,
+            now,
+        });
         let again = waiting.again(plan.again);
         self.act(&key, &set, plan).await?;
         Ok(again.map_or(Next::Wait, Next::After))

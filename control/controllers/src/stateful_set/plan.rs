@@ -1,6 +1,7 @@
 //! Which pods a stateful set makes and deletes next: one after another, unless it says otherwise.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use crate::image_gate::Waiting;
 use crate::pods::{self, Availability};
 use crate::replicas::seconds;
 use crate::share::share;
+
+/// The most pods that one plan makes. Each is a copy of the template, and their events bring the next plan about.
+const BURST: usize = 16;
 
 /// A template that the set has or had.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,6 +38,8 @@ pub(super) struct Observed<'a> {
     pub(super) update: &'a Revision,
     /// The pods that it controls.
     pub(super) pods: Vec<Arc<CachedPod>>,
+    /// The only numbers for which it may make pods, on a node that stands in. The others count as healthy.
+    pub(super) share: Option<&'a BTreeSet<u32>>,
     /// The old pods whose nodes lack the new images.
     pub(super) waiting: &'a Waiting,
     pub(super) claims: ClaimsByName,
@@ -89,8 +95,10 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
 struct View<'a> {
     observed: &'a Observed<'a>,
     spec: &'a StatefulSetSpec,
-    /// One for each number that there should be; nothing where there is no pod.
-    replicas: BTreeMap<u32, Option<Arc<CachedPod>>>,
+    /// The numbers that there should be. They may be billions, so nothing is built for each of them.
+    wanted: Range<u32>,
+    /// The pods with such numbers.
+    replicas: BTreeMap<u32, Arc<CachedPod>>,
     /// Pods whose numbers are not wanted.
     surplus: BTreeMap<u32, Arc<CachedPod>>,
 }
@@ -99,18 +107,20 @@ impl<'a> View<'a> {
     fn new(observed: &'a Observed<'a>, spec: &'a StatefulSetSpec) -> Self {
         let number = |count: i32| u32::try_from(count).unwrap_or_default();
         let start = number(spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or_default());
-        let end = start.saturating_add(number(spec.replicas.unwrap_or(1)));
-        let mut replicas: BTreeMap<u32, Option<Arc<CachedPod>>> =
-            (start..end).map(|ordinal| (ordinal, None)).collect();
-        let mut surplus = BTreeMap::new();
-        for pod in &observed.pods {
-            let Some(ordinal) = ordinal(observed.set, pod) else { continue };
-            match replicas.get_mut(&ordinal) {
-                Some(place) => *place = Some(pod.clone()),
-                None => drop(surplus.insert(ordinal, pod.clone())),
-            }
+        let wanted = start..start.saturating_add(number(spec.replicas.unwrap_or(1)));
+        let numbered =
+            observed.pods.iter().filter_map(|pod| Some((ordinal(observed.set, pod)?, pod.clone())));
+        let (replicas, surplus) = numbered.partition(|(ordinal, _)| wanted.contains(ordinal));
+        Self { observed, spec, wanted, replicas, surplus }
+    }
+
+    /// The lowest numbers without a pod, as many as one plan makes.
+    fn vacancies(&self) -> Vec<u32> {
+        let is_vacant = |ordinal: &u32| self.wanted.contains(ordinal) && !self.replicas.contains_key(ordinal);
+        match self.observed.share {
+            Some(share) => share.iter().copied().filter(is_vacant).collect(),
+            None => self.wanted.clone().filter(is_vacant).take(BURST).collect(),
         }
-        Self { observed, spec, replicas, surplus }
     }
 
     fn is_ordered(&self) -> bool {
@@ -131,10 +141,12 @@ impl<'a> View<'a> {
 
     /// Makes sure that there is a pod for each number.
     fn fill(&self, plan: &mut Plan) -> Flow {
-        for (ordinal, pod) in &self.replicas {
+        let present = self.replicas.iter().map(|(ordinal, pod)| (*ordinal, Some(pod)));
+        let vacant = self.vacancies().into_iter().map(|ordinal| (ordinal, None));
+        for (ordinal, pod) in present.chain(vacant).collect::<BTreeMap<_, _>>() {
             let flow = match pod {
-                None => self.create(*ordinal, plan),
-                Some(pod) => self.keep(*ordinal, pod, plan),
+                None => self.create(ordinal, plan),
+                Some(pod) => self.keep(ordinal, pod, plan),
             };
             if flow == Flow::Wait && self.is_ordered() {
                 return Flow::Wait;
@@ -223,12 +235,15 @@ impl<'a> View<'a> {
         let rolling =
             self.spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
         let most = rolling.and_then(|rolling| rolling.max_unavailable.as_ref()).map_or(1, |most| {
-            let all = i32::try_from(self.replicas.len()).unwrap_or(i32::MAX);
+            let all = i32::try_from(self.wanted.len()).unwrap_or(i32::MAX);
             usize::try_from(share(most, all, 99)).unwrap_or_default().max(1)
         });
-        let is_missing = |pod: &Option<Arc<CachedPod>>| pod.as_ref().is_none_or(|pod| !self.is_well(pod));
-        let mut missing = self.replicas.values().filter(|pod| is_missing(pod)).count();
-        let old = self.replicas.range(partition(self.spec)..).rev().filter_map(|(_, pod)| pod.as_ref());
+        let vacant = match self.observed.share {
+            Some(_) => self.vacancies().len(),
+            None => self.wanted.len() - self.replicas.len(),
+        };
+        let mut missing = vacant + self.replicas.values().filter(|pod| !self.is_well(pod)).count();
+        let old = self.replicas.range(partition(self.spec)..).rev().map(|(_, pod)| pod);
         for pod in
             old.filter(|pod| pod.metadata.deletion_timestamp.is_none() && !has(pod, self.observed.update))
         {
@@ -248,7 +263,7 @@ impl<'a> View<'a> {
 
     fn status(&self) -> StatefulSetStatus {
         let Observed { set, current, update, .. } = self.observed;
-        let all = || self.replicas.values().flatten().chain(self.surplus.values());
+        let all = || self.replicas.values().chain(self.surplus.values());
         let count = |wanted: &dyn Fn(&CachedPod) -> bool| {
             i32::try_from(all().filter(|pod| wanted(pod)).count()).unwrap_or(i32::MAX)
         };

@@ -59,6 +59,7 @@ impl World {
             current: &self.current,
             update: &self.update,
             pods: self.pods.iter().cloned().map(Arc::new).collect(),
+            share: None,
             waiting: &Default::default(),
             claims: held.collect(),
             now: self.now,
@@ -300,4 +301,15 @@ fn a_pod_that_ended_is_made_anew() {
     assert_eq!(world.step().delete.len(), 1);
     world.settle("", |_| {});
     assert_eq!(world.ordinals(), [0, 1, 2]);
+}
+
+#[test]
+fn any_number_of_replicas_is_made_in_small_steps() {
+    for (policy, made) in [("OrderedReady", 1), ("Parallel", 16)] {
+        let mut world = World::new(json!({"replicas": i32::MAX, "podManagementPolicy": policy}));
+        let plan = world.step();
+        assert_eq!((plan.create.len(), plan.claims.len()), (made, made), "{policy}");
+    }
+    let mut world = World::new(json!({"replicas": 40, "podManagementPolicy": "Parallel"}));
+    assert_eq!([(); 4].map(|()| world.step().create.len()), [16, 16, 8, 0]);
 }

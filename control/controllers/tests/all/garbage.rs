@@ -117,6 +117,13 @@ async fn a_namespace_takes_everything_in_it_along() {
     let secrets = Api::<Secret>::namespaced(cluster.client.clone(), "full");
     let secret = serde_json::from_value(json!({"metadata": {"name": "a"}})).unwrap();
     secrets.create(&PostParams::default(), &secret).await.unwrap();
+    // This Job keeps a deleted pod until there is another one for its index.
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+    let spec = json!({"completionMode": "Indexed", "completions": 1, "backoffLimitPerIndex": 1, "template": {"spec": pod}});
+    let job = serde_json::from_value(json!({"metadata": {"name": "job"}, "spec": spec})).unwrap();
+    let jobs = Api::<k8s_openapi::api::batch::v1::Job>::namespaced(cluster.client.clone(), "full");
+    jobs.create(&PostParams::default(), &job).await.unwrap();
+    until("the Job's pod", async || jobs.get("job").await.unwrap().status?.active).await;
     namespaces.delete("full", &DeleteParams::default()).await.unwrap();
     until("the namespace to go", async || namespaces.get_opt("full").await.unwrap().is_none().then_some(()))
         .await;

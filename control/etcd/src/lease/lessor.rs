@@ -20,7 +20,7 @@ use crate::view::{ClusterView, LeadershipStream};
 
 /// The prefix of the keys that are written to keep leases alive. The store should keep them in memory
 /// only.
-pub const RENEWALS: &str = "/sampan/renewals/";
+pub const RENEWALS: &str = sampan_store::LEASE_RENEWALS;
 
 /// How long after its end a lease is revoked: so a renewal in its last moment, through a server that is
 /// not the leader, still arrives.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, Pod};
 
-use super::error::{DownwardApiError, EnvError, FileRef, InvalidSecretValue};
-use super::expand::expand;
+use super::error::{DownwardApiError, EnvError, FileRef, InvalidSecretValue, TooLarge};
+use super::expand::{MAX_BYTES, expand};
 use super::field::{self, PodAddresses};
 use super::file::{self, Files};
 use super::refs::ReferencedObjects;
@@ -49,18 +49,18 @@ pub fn build(container: &Container, inputs: Inputs<'_>) -> Result<ProcessSpec, E
     let mut env = Environment::default();
     let mut skipped = Vec::new();
     for (name, value) in inputs.services {
-        env.set(name, Ok(value.clone()));
+        env.set(name, Ok(value.clone()))?;
     }
     for source in container.env_from.iter().flatten() {
         from_source(source, inputs, &mut env, &mut skipped)?;
     }
     for variable in container.env.iter().flatten() {
         if let Some(value) = variable_value(variable, container, inputs, &env)? {
-            env.set(&variable.name, value);
+            env.set(&variable.name, value)?;
         }
     }
-    let command = arguments("command", container.command.as_deref(), &env)?;
-    let args = arguments("args", container.args.as_deref(), &env)?;
+    let command = arguments("command", container.command.as_deref(), &mut env)?;
+    let args = arguments("args", container.args.as_deref(), &mut env)?;
     Ok(ProcessSpec { env: env.into_list()?, command, args, skipped })
 }
 
@@ -68,11 +68,12 @@ pub fn build(container: &Container, inputs: Inputs<'_>) -> Result<ProcessSpec, E
 fn arguments(
     field: &'static str,
     list: Option<&[String]>,
-    env: &Environment,
+    env: &mut Environment,
 ) -> Result<Vec<String>, EnvError> {
     let mut arguments = Vec::new();
     for (index, text) in list.unwrap_or_default().iter().enumerate() {
-        let argument = env.expand(text)?;
+        let argument = env.expand(text)??;
+        env.count(argument.len())?;
         if argument.contains('\0') {
             return Err(EnvError::NulInArgument { field, index });
         }
@@ -89,10 +90,18 @@ type VariableValue = Result<String, InvalidSecretValue>;
 struct Environment {
     list: Vec<(String, VariableValue)>,
     index: BTreeMap<String, usize>,
+    /// The size of all that was set, with the values that later ones have replaced.
+    bytes: usize,
 }
 
 impl Environment {
-    fn set(&mut self, name: &str, value: VariableValue) {
+    fn count(&mut self, bytes: usize) -> Result<(), TooLarge> {
+        self.bytes += bytes;
+        if self.bytes > MAX_BYTES { Err(TooLarge) } else { Ok(()) }
+    }
+
+    fn set(&mut self, name: &str, value: VariableValue) -> Result<(), TooLarge> {
+        self.count(name.len() + value.as_ref().map_or(0, String::len))?;
         match self.index.get(name).and_then(|at| self.list.get_mut(*at)) {
             Some(entry) => entry.1 = value,
             None => {
@@ -100,6 +109,7 @@ impl Environment {
                 self.list.push((name.to_owned(), value));
             }
         }
+        Ok(())
     }
 
     fn get(&self, name: &str) -> Option<VariableValue> {
@@ -107,10 +117,11 @@ impl Environment {
     }
 
     /// Replaces each `$(NAME)`. The result is invalid if one of those values is.
-    fn expand(&self, text: &str) -> VariableValue {
+    fn expand(&self, text: &str) -> Result<VariableValue, TooLarge> {
         let invalid = OnceCell::new();
-        let expanded = expand(text, |name| self.get(name)?.map_err(|error| invalid.set(error)).ok());
-        invalid.into_inner().map_or(Ok(expanded), Err)
+        let lookup = |name: &str| self.get(name)?.map_err(|error| invalid.set(error)).ok();
+        let expanded = expand(text, &mut MAX_BYTES.saturating_sub(self.bytes), lookup)?;
+        Ok(invalid.into_inner().map_or(Ok(expanded), Err))
     }
 
     fn into_list(self) -> Result<Vec<(String, String)>, EnvError> {
@@ -175,7 +186,7 @@ fn from_source(
     for (key, value) in values {
         let variable = format!("{prefix}{key}");
         if is_valid_name(&variable) {
-            env.set(&variable, value);
+            env.set(&variable, value)?;
         } else {
             invalid.push(variable);
         }
@@ -204,7 +215,7 @@ fn variable_value(
     env: &Environment,
 ) -> Result<Option<VariableValue>, EnvError> {
     if let Some(value) = variable.value.as_ref().filter(|value| !value.is_empty()) {
-        return Ok(Some(env.expand(value)));
+        return Ok(Some(env.expand(value)?));
     }
     match &variable.value_from {
         Some(source) => from_value_source(&variable.name, source, container, inputs),
@@ -326,6 +337,23 @@ mod tests {
 
     fn env(container: Value) -> Vec<String> {
         run(container).unwrap().env.iter().map(|(name, value)| format!("{name}={value}")).skip(1).collect()
+    }
+
+    #[test]
+    fn variables_that_double_each_other_have_a_limit() {
+        let doubled = |times: usize| {
+            let mut env = vec![json!({ "name": "A", "value": "x" })];
+            env.extend(vec![json!({ "name": "A", "value": "$(A)$(A)" }); times]);
+            env
+        };
+        let built = run(json!({ "name": "a", "env": doubled(19) })).unwrap();
+        assert_eq!(built.env[1].1.len(), 1 << 19);
+        for container in [
+            json!({ "name": "a", "env": doubled(64) }),
+            json!({ "name": "a", "env": doubled(19), "args": vec!["$(A)"; 1000] }),
+        ] {
+            assert_eq!(run(container).unwrap_err(), TooLarge.to_string());
+        }
     }
 
     #[test]

@@ -29,6 +29,11 @@ pub struct InvalidSecretValue {
     pub name: String,
 }
 
+/// Variables and arguments exceed their limit.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+#[error("variables and arguments may have {} MiB in all, after each $(NAME) is replaced", super::MAX_BYTES >> 20)]
+pub struct TooLarge;
+
 /// Why a field or resource of the pod cannot be given to a container.
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DownwardApiError {
@@ -103,6 +108,9 @@ pub enum EnvError {
     /// Its secret has other bytes than text, which `optional` does not excuse.
     #[error(transparent)]
     InvalidSecretValue(#[from] InvalidSecretValue),
+    /// It does not fit beside the others.
+    #[error(transparent)]
+    TooLarge(#[from] TooLarge),
     /// The value of the variable of this name would be cut short.
     #[error("environment variable {0} has a NUL byte")]
     NulInVariable(String),

@@ -1,11 +1,25 @@
 //! `$(VAR)` in commands, arguments, values and sub-paths.
 
+use super::error::TooLarge;
+
+/// The most bytes of a container's variables and arguments together. Linux starts no program with more.
+pub const MAX_BYTES: usize = 2 << 20;
+
 /// Replaces `$(NAME)` by the result of `lookup`. An unknown name is left as written; `$$`
 /// is an escaped dollar sign, so `$$(NAME)` is never replaced.
-pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
+///
+/// The result is taken from `room`, the bytes that are left: variables that refer to each other grow exponentially.
+pub fn expand(
+    text: &str,
+    room: &mut usize,
+    lookup: impl Fn(&str) -> Option<String>,
+) -> Result<String, TooLarge> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(dollar) = rest.find('$') {
+        if out.len() > *room {
+            return Err(TooLarge);
+        }
         let (before, from) = rest.split_at(dollar);
         out.push_str(before);
         let after = from.get(1..).unwrap_or_default();
@@ -28,7 +42,8 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
         }
     }
     out.push_str(rest);
-    out
+    *room = room.checked_sub(out.len()).ok_or(TooLarge)?;
+    Ok(out)
 }
 
 #[cfg(test)]
@@ -61,7 +76,7 @@ mod tests {
             ("$)(A)", "$)(A)"),
             ("price: 5$ $(A)€", "price: 5$ 1€"),
         ] {
-            assert_eq!(expand(text, lookup), want, "{text}");
+            assert_eq!(expand(text, &mut 100, lookup).unwrap(), want, "{text}");
         }
     }
 }

@@ -12,5 +12,5 @@ pub mod resource;
 
 pub use build::{ProcessSpec, build};
 pub use error::EnvError;
-pub use expand::expand;
+pub use expand::{MAX_BYTES, expand};
 pub use refs::{ReferencedNames, ReferencedObjects};

@@ -230,6 +230,9 @@ pub enum PayloadError {
     /// An item of the downward API is invalid.
     #[error(transparent)]
     DownwardApi(#[from] DownwardApiError),
+    /// The pod's files exceed their limit.
+    #[error("a pod's files from ConfigMaps, Secrets and its own fields may have {} MiB in all", super::payload::MAX_BYTES >> 20)]
+    TooLarge,
     /// An item's path is empty, or leaves the volume.
     #[error("invalid path: {0}")]
     InvalidPath(String),

@@ -31,6 +31,25 @@ pub type Payload = BTreeMap<String, File>;
 /// The mode of files for which none is specified.
 pub const DEFAULT_MODE: i32 = 0o644;
 
+/// The most bytes of all such files of a pod. Items and volumes may repeat a large key any number of times.
+pub const MAX_BYTES: usize = 16 << 20;
+
+/// Counts the bytes of files.
+#[derive(Debug, Default)]
+pub struct Total(usize);
+
+impl Total {
+    /// Adds the files of a payload.
+    pub fn add_all(&mut self, payload: &Payload) -> Result<(), PayloadError> {
+        self.add(payload.values().map(|file| file.data.len()).sum())
+    }
+
+    fn add(&mut self, bytes: usize) -> Result<(), PayloadError> {
+        self.0 += bytes;
+        if self.0 > MAX_BYTES { Err(PayloadError::TooLarge) } else { Ok(()) }
+    }
+}
+
 fn file(data: Vec<u8>, mode: i32) -> File {
     File { data, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777, owner: None, group: None }
 }
@@ -69,9 +88,11 @@ fn project_keys(
         return Ok(data.into_iter().map(|(key, value)| (key, file(value, default_mode))).collect());
     };
     let mut payload = Payload::new();
+    let mut total = Total::default();
     for item in items {
         match data.get_mut(&item.key) {
             Some(value) => {
+                total.add(value.len())?;
                 payload
                     .insert(normalise(&item.path)?, file(value.clone(), item.mode.unwrap_or(default_mode)));
             }
@@ -91,6 +112,7 @@ pub fn downward(
     default_mode: i32,
 ) -> Result<Payload, PayloadError> {
     let mut payload = Payload::new();
+    let mut total = Total::default();
     for item in items {
         let value = if let Some(reference) = &item.field_ref {
             field::value(pod, pod_addresses, &reference.field_path)?
@@ -102,6 +124,7 @@ pub fn downward(
         } else {
             continue;
         };
+        total.add(value.len())?;
         payload.insert(normalise(&item.path)?, file(value.into_bytes(), item.mode.unwrap_or(default_mode)));
     }
     Ok(payload)
@@ -161,6 +184,15 @@ mod tests {
         let some =
             items(json!([{ "key": "a", "path": "dir/x", "mode": 0o400 }, { "key": "b", "path": "./y" }]));
         assert_eq!(show(&config_map(&map, Some(&some), 0o640, false).unwrap()), ["dir/x 400 1", "y 640 2"]);
+    }
+
+    #[test]
+    fn items_that_repeat_a_key_have_a_limit() {
+        let map: ConfigMap = serde_json::from_value(json!({ "data": { "a": "x".repeat(1 << 20) } })).unwrap();
+        let repeated =
+            |count| items((0..count).map(|n| json!({ "key": "a", "path": format!("{n}") })).collect());
+        assert_eq!(config_map(&map, Some(&repeated(16)), 0o644, false).unwrap().len(), 16);
+        assert!(matches!(config_map(&map, Some(&repeated(17)), 0o644, false), Err(PayloadError::TooLarge)));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::claims::{ClaimVolume, Claims, NodeLabels};
 use super::error::{PathError, PayloadError, SetUpError, VolumeError};
-use super::payload::{self, DEFAULT_MODE, Payload};
+use super::payload::{self, DEFAULT_MODE, Payload, Total};
 use super::tokens::Tokens;
 use super::{
     Content, Mounted, MountedVolumes, atomic, empty_dir, group, host_path, huge_pages, image, source, subpath,
@@ -123,8 +123,16 @@ impl Volumes {
         let mut errors = Vec::new();
         let mut work = Vec::new();
         let mut resync_at = None;
+        let mut total = Total::default();
         for volume in volumes.iter().filter(|volume| used.contains(volume.name.as_str())) {
-            match self.prepare(pod, volume, pod_addresses, (node, &mut images)).await {
+            let prepared = self.prepare(pod, volume, pod_addresses, (node, &mut images)).await;
+            if let Ok((VolumeSetUp::Files { payload, .. }, _)) = &prepared
+                && let Err(error) = total.add_all(payload)
+            {
+                errors.push(VolumeError { volume: volume.name.clone(), source: error.into() });
+                continue;
+            }
+            match prepared {
                 Ok((task, due)) => {
                     resync_at = [resync_at, due].into_iter().flatten().min();
                     work.push((volume.name.clone(), task));
@@ -256,6 +264,7 @@ impl Volumes {
     ) -> Result<(Payload, Option<Timestamp>), SetUpError> {
         let mode = projected.default_mode.unwrap_or(DEFAULT_MODE);
         let mut payload = Payload::new();
+        let mut total = Total::default();
         let mut due = None;
         for part in projected.sources.iter().flatten() {
             let files = if let Some(source) = &part.config_map {
@@ -278,6 +287,7 @@ impl Volumes {
             } else {
                 return Err(SetUpError::UnsupportedProjection);
             };
+            total.add_all(&files)?;
             payload.extend(files);
         }
         Ok((payload, due))
