@@ -23,7 +23,7 @@ for guest in "${@%/Cargo.toml}"; do
     # Scripts nest: the shell needs a deeper stack.
     toolbox) RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=2097152" build toolbox wasm32-wasip2 toolbox ;;
     # The compressor's state passes through the stack.
-    forward) RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=524288" build forward wasm32-wasip2 forward ;;
+    forward | site) RUSTFLAGS="$RUSTFLAGS -C link-arg=-zstack-size=524288" build "$guest" wasm32-wasip2 "$guest" ;;
     # SQLite is written in C: it needs clang and the headers of wasi-libc.
     sqlite) CC_wasm32_wasip1=${WASI_CC:-clang} CFLAGS_wasm32_wasip1="-isystem ${WASI_HEADERS:-/usr/include/wasm32-wasi}" \
       LIBSQLITE3_FLAGS="-USQLITE_ENABLE_LOAD_EXTENSION -USQLITE_ENABLE_FTS3 -DSQLITE_OMIT_LOAD_EXTENSION -DHAVE_PREAD -DHAVE_PWRITE" \

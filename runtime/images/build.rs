@@ -13,7 +13,9 @@ const LEVEL: i32 = 19;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
-    for name in ["forward", "hello", "hello-http", "js", "modbus", "mqtt", "opcua", "sqlite", "toolbox"] {
+    for name in
+        ["forward", "hello", "hello-http", "js", "modbus", "mqtt", "opcua", "site", "sqlite", "toolbox"]
+    {
         let source = format!("../../modules/dist/{name}.wasm");
         println!("cargo::rerun-if-changed={source}");
         let module = fs::read(source)?;

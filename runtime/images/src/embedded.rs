@@ -35,15 +35,16 @@ macro_rules! module {
 /// The same for a module of the Cargo feature `gateway`. It is empty in a build that leaves the feature out.
 macro_rules! gateway_module {
     ($file:literal) => {
-        if cfg!(any(feature = "gateway", not(feature = "minimal"))) { module!($file) } else { &[] }
+        if cfg!(feature = "gateway") { module!($file) } else { &[] }
     };
 }
 
 /// Name, program and module. The toolbox has no program of its own: the container's command names one. Without
 /// a command the image's name does, including the name of an image that the toolbox replaces.
-static MODULES: [(&str, &[&str], Flavor, &[u8]); 8] = [
+static MODULES: [(&str, &[&str], Flavor, &[u8]); 9] = [
     ("docker.io/sampan/hello:latest", &["hello"], Flavor::CommandP2, module!("hello")),
     ("docker.io/sampan/hello-http:latest", &["hello-http"], Flavor::HttpP2, module!("hello-http")),
+    ("docker.io/sampan/site:latest", &["site"], Flavor::HttpP2, module!("site")),
     (TOOLBOX, &[], Flavor::CommandP2, module!("toolbox")),
     ("docker.io/sampan/forward:latest", &["forward"], Flavor::CommandP2, gateway_module!("forward")),
     (ENGINE_IMAGE, &["js"], ENGINE_FLAVOR, gateway_module!("js")),
