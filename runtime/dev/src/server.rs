@@ -133,6 +133,7 @@ impl Extension for DevServer<'_> {
                 node,
                 health: &process.health,
                 linux: linux_images(settings),
+                linux_runtime: sampan_node::linux::images(&settings.node),
                 shared_ports: self.shared_ports.clone(),
                 port_record: process.loopback.port_record(),
                 progress: &progress,

@@ -29,7 +29,7 @@ pub enum Template {
 /// `sampan new`.
 #[derive(Args, Debug, Clone)]
 pub struct NewArgs {
-    /// The directory to create; its name becomes the application's name
+    /// The directory to create; its name becomes the application's name. Inside a project, it becomes a part of that
     #[arg(value_name = "NAME")]
     pub folder: PathBuf,
     /// The programming language
@@ -38,6 +38,12 @@ pub struct NewArgs {
     /// The kind of program. The default is `http`, and in C a command that keeps running
     #[arg(short, long, value_enum)]
     pub template: Option<Template>,
+    /// A static web site: a directory of files, without a program
+    #[arg(long, conflicts_with_all = ["lang", "template", "empty"])]
+    pub site: bool,
+    /// A project without a program, to which further calls add parts
+    #[arg(long, conflicts_with_all = ["lang", "template"])]
+    pub empty: bool,
 }
 
 /// `sampan sdk`.

@@ -10,6 +10,7 @@ use kube::config::{AuthInfo, Cluster, ExecAuthCluster};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use sampan_http::connect::{Origin, Scheme};
+use sampan_http::tls::ClientIdentity;
 use sampan_util::bounded;
 use serde_json::{Map, Value};
 
@@ -203,6 +204,13 @@ impl Context {
         config.accept_invalid_certs = cluster.insecure_skip_tls_verify.unwrap_or_default();
         config.tls_server_name = cluster.tls_server_name;
         Ok(config)
+    }
+
+    /// Its client certificate with the key, if it has both.
+    pub(super) fn identity(&self) -> Result<Option<ClientIdentity>, CommandError> {
+        let both = pem(&self.user, "client-certificate")?.zip(pem(&self.user, "client-key")?);
+        let identity = both.map(|(chain, key)| ClientIdentity::from_pem(chain.as_ref(), key.as_ref()));
+        identity.transpose().with_context(|| "its client certificate is invalid".to_owned())
     }
 
     fn credentials(&self) -> Result<AuthInfo, CommandError> {

@@ -7,10 +7,12 @@ mod proxy;
 use std::io;
 
 use hyper::body::Incoming;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kube::client::ConfigExt as _;
 use kube::client::retry::RetryPolicy;
-use sampan_http::connect::{Origin, tcp};
+use sampan_http::connect::tcp;
+use sampan_http::tls::{self, Authorities};
 use tower::retry::RetryLayer;
 use tower::timeout::Timeout;
 use tower::util::BoxCloneService;
@@ -41,12 +43,10 @@ pub enum Route {
 
 /// A client for a context. Must be called inside a tokio runtime.
 pub fn connect(context: &Context, route: Route, retry: Retry) -> Result<kube::Client, CommandError> {
-    // Fails if a default provider is installed already, which is no error.
-    drop(sampan_http::tls::provider().install_default());
     let unusable = || format!("{context} cannot be used");
     let config = context.config().with_context(unusable)?;
     let proxy = proxy_for(context, route)?;
-    let service = service(proxy, context.origin.clone(), &config).with_context(unusable)?;
+    let service = service(proxy, context, route, &config).with_context(unusable)?;
     let retries = (retry == Retry::WhenBusy).then(|| RetryLayer::new(RetryPolicy::server_retry()));
     let service = ServiceBuilder::new().option_layer(retries).service(service);
     Ok(kube::Client::new(service, config.default_namespace))
@@ -68,7 +68,7 @@ pub(crate) async fn send_streaming(
 ) -> Result<http::Response<Incoming>, CommandError> {
     let config = context.config().with_context(|| format!("{context} cannot be used"))?;
     let proxy = proxy_for(context, route)?;
-    let sent = async { service(proxy, context.origin.clone(), &config)?.oneshot(request).await };
+    let sent = async { service(proxy, context, route, &config)?.oneshot(request).await };
     sent.await.map_err(io::Error::other).with_context(|| "the API does not respond".to_owned())
 }
 
@@ -77,12 +77,14 @@ pub(crate) async fn send_streaming(
 /// `exec` and `port-forward`. Reads have no time limit, since watches and followed logs may send nothing for a long time.
 fn service<B>(
     proxy: Option<Proxy>,
-    server: Origin,
+    context: &Context,
+    route: Route,
     config: &kube::Config,
 ) -> Result<BoxCloneService<http::Request<B>, http::Response<Incoming>, BoxError>, BoxError>
 where
     B: hyper::body::Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static,
 {
+    let server = context.origin.clone();
     let tunnels = tower::service_fn(move |_: http::Uri| {
         let (proxy, server) = (proxy.clone(), server.clone());
         Box::pin(async move {
@@ -93,7 +95,23 @@ where
             Ok::<_, io::Error>(TokioIo::new(connection))
         })
     });
-    let connector = config.rustls_https_connector_with_connector(tunnels)?;
+    let connector = match route {
+        // kube would install rustls' default provider, which is for a program that embeds sampan to choose.
+        Route::Local => {
+            let trust = Authorities::from_der(config.root_cert.as_deref().unwrap_or_default());
+            let tls = tls::client_config(trust.into(), context.identity()?)?;
+            let mut builder = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
+            if let Some(name) = config.tls_server_name.clone() {
+                builder = builder.with_server_name_resolver(FixedServerNameResolver::new(name.try_into()?));
+            }
+            builder.enable_http1().wrap_connector(tunnels)
+        }
+        Route::Configured => {
+            // This fails if a default provider is installed already, which is no error.
+            drop(tls::provider().install_default());
+            config.rustls_https_connector_with_connector(tunnels)?
+        }
+    };
     let connector = Timeout::new(connector, TIMEOUT);
     // hyper needs a future that can be moved.
     let connector = connector.map_future(Box::pin);

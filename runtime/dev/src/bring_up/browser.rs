@@ -5,8 +5,12 @@ use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use sampan_http::buffers::Pools;
+use sampan_http::buffers::copy::copy_bidirectional;
+use sampan_http::buffers::relayed::Relayed;
 use sampan_network::LocalPorts;
 use sampan_network::service::{PortName, Protocol};
+use sampan_resources::Consumer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -145,15 +149,14 @@ async fn forward(listener: TcpListener, target: SocketAddr) {
         if connections.len() >= MAX_CONNECTIONS {
             connections.join_next().await;
         }
-        let Ok((mut client, _)) = listener.accept().await else {
+        let Ok((client, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
         connections.spawn(async move {
-            let mut service = TcpStream::connect(target).await?;
-            client.set_nodelay(true)?;
-            service.set_nodelay(true)?;
-            tokio::io::copy_bidirectional(&mut client, &mut service).await
+            let mut client = Relayed::client(client);
+            let mut service = Relayed::server(TcpStream::connect(target).await?);
+            copy_bidirectional(&mut client, &mut service, &Pools::of(Consumer::Traffic).allowance()).await
         });
     }
 }

@@ -5,6 +5,7 @@ mod cron_jobs;
 mod current;
 mod follow;
 mod hints;
+mod import;
 mod jobs;
 mod linux_images;
 mod reach;
@@ -12,7 +13,7 @@ mod stops;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use k8s_openapi::jiff::Timestamp;
 use sampan_images::Library;
@@ -21,7 +22,7 @@ use tokio::sync::watch;
 use self::browser::Relays;
 use self::follow::Follower;
 use crate::pods::{Foreground, Selection};
-use crate::sources::{Content, Module, Sources, report};
+use crate::sources::{Content, Sources, report};
 pub(crate) use linux_images::LinuxImages;
 pub(crate) use reach::NodeAddresses;
 use sampan_base::error::{CommandError, WithContext};
@@ -60,7 +61,10 @@ pub(crate) struct BringUp<'a> {
     pub(crate) images: &'a Path,
     pub(crate) node: NodeAddresses,
     pub(crate) health: &'a Health,
+    /// The check for Linux images, if the node cannot run them.
     pub(crate) linux: Option<LinuxImages>,
+    /// The images of the node's container runtime, if it has one.
+    pub(crate) linux_runtime: Option<std::sync::Arc<dyn sampan_cri::ImageLoader>>,
     pub(crate) shared_ports: Option<crate::rootless::SharedPorts>,
     /// The ports of 127.0.0.1 that Services have had.
     pub(crate) port_record: sampan_network::LocalPorts,
@@ -132,7 +136,10 @@ impl BringUp<'_> {
         applier: &Applier,
         content: &Content,
     ) -> Result<Vec<AppliedObject>, CommandError> {
-        import(content.modules.clone(), self.images.to_owned()).await?;
+        for module in &content.modules {
+            let imported = Box::pin(import::import(module, self.images, self.linux_runtime.as_deref())).await;
+            imported.with_context(|| format!("image {}", module.name))?;
+        }
         let sources = self.sources;
         let mut manifests = content.manifests.clone();
         let objects = manifests.iter_mut().map(|manifest| &mut manifest.object).collect();
@@ -166,7 +173,8 @@ impl BringUp<'_> {
         let mut wanted: Applied = sources.names().map(|name| (name, BTreeSet::new())).collect();
         for manifest in manifests {
             let mut object = manifest.object.clone();
-            if sources.watch {
+            // After a start, the pods may already run with the values of the last one.
+            if sources.watch || sources.has_device_settings() {
                 current::annotate(&mut object);
             }
             match Box::pin(apply_current(applier, &object, self.started)).await {
@@ -225,24 +233,6 @@ fn known_images(content: &Content) -> Vec<String> {
     let built_in = Library::built_in().flat_map(|image| image.info.names);
     let short = |name: String| name.trim_start_matches("docker.io/").trim_end_matches(":latest").to_owned();
     content.modules.iter().map(|module| module.name.clone()).chain(built_in.map(short)).collect()
-}
-
-/// Imports the built modules into the node's images.
-async fn import(modules: Vec<Module>, images: PathBuf) -> Result<(), CommandError> {
-    let imported = tokio::task::spawn_blocking(move || {
-        if modules.is_empty() {
-            return Ok(());
-        }
-        let library = Library::open(&images)
-            .with_context(|| format!("the images in {} cannot be used", images.display()))?;
-        for module in modules {
-            library
-                .import_from(&module.image, &module.source)
-                .with_context(|| format!("image {}", module.name))?;
-        }
-        Ok(())
-    });
-    imported.await.map_err(|error| CommandError::caused("failed to import the modules", error)).flatten()
 }
 
 /// Prunes objects that were in these sources when they were last applied, also by an earlier process, and are not

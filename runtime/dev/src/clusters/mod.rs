@@ -39,7 +39,7 @@ fn remove_data(data_dir: &Path) -> Result<(), CommandError> {
         // Its pods have ended with its namespaces.
         crate::rootless::reclaim_files(data_dir)?;
     } else {
-        sampan_node::linux::installed::remove_pods(data_dir)?;
+        sampan_node::linux::remove_pods(data_dir)?;
     }
     let removed = Paths::new(&data_dir.join("kubelet")).remove_memory().and_then(|()| remove_tree(data_dir));
     removed.with_context(|| format!("failed to remove the cluster's data in {}", data_dir.display()))

@@ -6,11 +6,13 @@ mod builds;
 mod ignored;
 mod module;
 mod outputs;
+mod parts;
 mod project;
 mod remote;
 mod render;
 mod spin;
 mod stamps;
+mod variables;
 mod workload;
 
 use std::collections::BTreeSet;
@@ -22,7 +24,8 @@ use parking_lot::Mutex;
 use sampan_images::SpinManifest;
 use serde_json::Value;
 
-pub use project::Module;
+pub use parts::add_part;
+pub use project::{Devices, ImageUse, Module};
 pub use render::{is_standard_input, standard_input};
 pub(crate) use stamps::READY;
 
@@ -82,6 +85,8 @@ pub struct Content {
     pub manifests: Vec<Manifest>,
     /// The modules that were built.
     pub modules: Vec<Module>,
+    /// The devices that the last of the projects names.
+    pub devices: Option<Devices>,
 }
 
 /// What the builds have made, and what is left to read.
@@ -91,9 +96,15 @@ struct Built {
     to_load: Vec<PathBuf>,
     /// The objects that run Spin applications and single modules.
     generated: Vec<Manifest>,
+    devices: Option<Devices>,
 }
 
 impl Sources {
+    /// Whether a file gives values to variables.
+    pub(crate) fn has_device_settings(&self) -> bool {
+        self.paths.iter().any(|path| variables::file(path).exists())
+    }
+
     /// Builds and reads everything for the first time, with an environment for the containers of Spin applications.
     ///
     /// # Errors
@@ -162,7 +173,7 @@ impl Sources {
     }
 
     fn read_with(&self, adjust: &mut dyn FnMut(&mut Loaded)) -> Result<Content, CommandError> {
-        let Built { modules, to_load, generated } = self.build_until_settled()?;
+        let Built { modules, to_load, generated, devices } = self.build_until_settled()?;
         let mut loaded = Loaded::default();
         for path in &to_load {
             let more = match (&self.input, Template::of(path)) {
@@ -183,6 +194,12 @@ impl Sources {
             loaded.errors.extend(more.errors);
             loaded.others.extend(more.others);
         }
+        if !self.is_for_release {
+            let undefined = variables::fill_in(&mut loaded, &variables::read(&self.paths)?);
+            if !undefined.is_empty() {
+                sampan_base::output::warn(&variables::warning(&undefined));
+            }
+        }
         loaded.manifests.extend(generated);
         adjust(&mut loaded);
         if !loaded.errors.is_empty() {
@@ -197,11 +214,12 @@ impl Sources {
         manifests::sort(&mut loaded.manifests);
         for manifest in &mut loaded.manifests {
             name_images(&mut manifest.object, &modules);
+            name_volumes(&mut manifest.object, &modules);
             if !self.is_for_release {
                 random::encode_strings(&mut manifest.object);
             }
         }
-        Ok(Content { manifests: loaded.manifests, modules })
+        Ok(Content { manifests: loaded.manifests, modules, devices })
     }
 
     /// Builds, and with `--watch` does so again while sources are saved during the builds.
@@ -269,6 +287,7 @@ impl Sources {
             }
             if let Some(project) = project {
                 built.modules.extend(project.build(builds)?);
+                built.devices = project.devices.clone().or(built.devices.take());
             }
             match spin_manifest(path)
                 .map(|file| spin::build(path, &file, &self.variables, builds))
@@ -292,7 +311,8 @@ impl Sources {
     fn manifest_files(&self, projects: &[Option<Project>]) -> Vec<PathBuf> {
         let mut files = Vec::new();
         for (path, project) in self.paths.iter().zip(projects) {
-            files.extend(spin_manifest(path).into_iter().chain([path.join(FILE)]));
+            files.extend(spin_manifest(path).into_iter().chain([path.join(FILE), variables::file(path)]));
+            files.extend(project.iter().flat_map(Project::files));
             let places = manifest_paths(path, project.as_ref());
             let (directories, named): (Vec<_>, Vec<_>) = places.into_iter().partition(|place| place.is_dir());
             let loaded = manifests::load(&directories);
@@ -370,6 +390,7 @@ impl Sources {
         let mut stamps = Stamps::default();
         for path in self.paths.iter().filter(|path| !is_standard_input(path)) {
             stamps.add(&path.join(FILE), &[]);
+            stamps.add(&variables::file(path), &[]);
             if let Some(file) = spin_manifest(path) {
                 let sources =
                     SpinManifest::read(&file).map(|manifest| manifest.build_sources()).unwrap_or_default();
@@ -385,14 +406,14 @@ impl Sources {
                     stamps.add(&input, &[]);
                 }
             }
-            let images = project.iter().flat_map(|project| &project.images);
             // The built modules do not count as sources.
             let built = project.as_ref().map(Project::modules).unwrap_or_default();
-            for source in images.flat_map(|image| &image.sources) {
-                stamps.add_sources(&path.join(source), &built);
+            for source in project.iter().flat_map(Project::all_sources) {
+                stamps.add_sources(&source, &built);
             }
-            for part in project.iter().flat_map(Project::given_parts) {
-                stamps.add(&part, &[]);
+            for given in project.iter().flat_map(|project| [project.files(), project.given_files()].concat())
+            {
+                stamps.add(&given, &[]);
             }
         }
         stamps
@@ -447,6 +468,17 @@ fn name_images(value: &mut Value, modules: &[Module]) {
     }
 }
 
+/// The same for the images of volumes.
+fn name_volumes(object: &mut Value, modules: &[Module]) {
+    manifests::visit_image_volumes(object, &mut |reference| {
+        if let Some(module) =
+            modules.iter().find(|module| module.used_as == ImageUse::Volume && *reference == module.name)
+        {
+            *reference = module.image.as_str().into();
+        }
+    });
+}
+
 /// An error with all mistakes, a line each.
 #[allow(clippy::print_stderr, reason = "the command line's own voice")]
 pub(crate) fn report(mistakes: &[ManifestError]) -> CommandError {
@@ -483,6 +515,38 @@ mod tests {
         sources.read().unwrap();
         write("package.json", "{\"a\": 1}");
         assert!(sources.has_changed());
+    }
+
+    #[test]
+    fn parts_are_built_in_their_folders_and_only_after_their_own_changes() {
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+        std::fs::create_dir_all(folder.path().join("web/public")).unwrap();
+        write(
+            FILE,
+            "parts: [web]\nimages: [{name: api, build: 'printf a >>.built; echo >a.wasm', module: a.wasm}]",
+        );
+        write("device.env", "TITLE=Cold store");
+        write(
+            "web/sampan.yaml",
+            "manifests: [app.yaml]\nimages: [{name: web, build: 'printf w >>../.built', files: public}]",
+        );
+        write(
+            "web/app.yaml",
+            "{apiVersion: v1, kind: Pod, metadata: {name: p, annotations: {title: '${TITLE}'}},\n\
+             spec: {containers: [{name: c, image: api}], volumes: [{name: v, image: {reference: web}}]}}",
+        );
+        let sources = Sources::new(vec![folder.path().to_owned()], true, Vec::new()).unwrap();
+        write("web/public/index.html", "new");
+        assert!(sources.has_changed());
+        let content = sources.read().unwrap();
+        assert_eq!(std::fs::read_to_string(folder.path().join(".built")).unwrap(), "aww");
+        let ([_, web], [pod]) = (content.modules.as_slice(), content.manifests.as_slice()) else {
+            panic!("{content:?}")
+        };
+        assert_ne!(web.image, sources.first.modules[1].image);
+        assert_eq!(pod.object["spec"]["volumes"][0]["image"]["reference"], web.image);
+        assert_eq!(pod.object["metadata"]["annotations"]["title"], "Cold store");
     }
 
     #[test]

@@ -37,8 +37,9 @@ pub(super) fn read(file: &Path) -> Result<(Module, Vec<Manifest>), CommandError>
         }
     };
     let name = object_name(&file.file_stem().unwrap_or_default().to_string_lossy());
+    let image = tagged(&name, &Digest::of(&bytes).hex());
     let module =
-        Module { image: tagged(&name, &Digest::of(&bytes).hex()), name, source: ImageSource::new(file) };
+        Module { image, name, source: ImageSource::new(file), used_as: super::ImageUse::WebAssembly };
     // Only a component can have stores and databases.
     let keeps_data = flavor != Flavor::CoreP1;
     let workload = Workload { keeps_running: is_handler, serves_http: is_handler, keeps_data };

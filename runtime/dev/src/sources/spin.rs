@@ -128,7 +128,8 @@ fn build_image(
         print("A build has failed; the modules that exist are used.\n");
     }
     let name = object_name(manifest.name());
-    Ok((Module { image: tagged(&name, &image.id.hex()), name, source: ImageSource::new(file) }, image))
+    let (source, used_as) = (ImageSource::new(file), super::ImageUse::WebAssembly);
+    Ok((Module { image: tagged(&name, &image.id.hex()), name, source, used_as }, image))
 }
 
 /// What an application needs of its pod.

@@ -21,23 +21,42 @@ pub(super) fn run(args: &NewArgs) -> Result<ExitCode, CommandError> {
     if folder.exists() {
         return Err(CommandError::new(format!("{} already exists", folder.display())));
     }
+    let mut advice = String::new();
+    if args.site || args.empty {
+        for (file, content) in templates::without_program(name, args.site) {
+            write(&folder.join(file), content.as_bytes())?;
+        }
+        if args.empty {
+            advice.push_str(" Run 'sampan new' in it to add parts.");
+        }
+    } else {
+        advice = write_program(args, name)?;
+    }
+
+    let parent = sampan_util::file::parent(folder);
+    let (what, project) = match sampan_dev::sources::add_part(parent, name)? {
+        true => ("a new part of the project", parent),
+        false => ("a new project", folder.as_path()),
+    };
+    let enter =
+        if project == Path::new(".") { String::new() } else { format!("  cd {}\n", project.display()) };
+    super::print(&format!("{} is {what}.{advice}\n\n{enter}  sampan dev --watch .\n", folder.display()));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Writes a project in one of the languages, and returns the sentences on what it needs.
+fn write_program(args: &NewArgs, name: &str) -> Result<String, CommandError> {
     for (file, content) in templates::files(name, args.lang, args.template) {
         if !file.starts_with(SUPPORT) {
-            write(&folder.join(file), &content)?;
+            write(&args.folder.join(file), &content)?;
         }
     }
-    support::update(&folder.join(SUPPORT), &templates::support(args.lang, args.template))?;
-    let needs = templates::needs(args.lang, args.template);
+    support::update(&args.folder.join(SUPPORT), &templates::support(args.lang, args.template))?;
     let broker = match args.template {
         Some(Template::Messages) => " It expects an MQTT broker on this machine: see README.md.",
         _ => "",
     };
-    super::print(&format!(
-        "{} is a new project. {needs}{broker}\n\n  cd {}\n  sampan dev --watch .\n",
-        folder.display(),
-        folder.display()
-    ));
-    Ok(ExitCode::SUCCESS)
+    Ok(format!(" {}{broker}", templates::needs(args.lang, args.template)))
 }
 
 /// Writes the support code into the current directory.
@@ -135,7 +154,7 @@ mod tests {
             ] {
                 assert_complete(&templates::files("my-app", lang, template));
                 let folder = parent.path().join(format!("{lang:?}/{template:?}/my-app"));
-                let args = NewArgs { folder: folder.clone(), lang, template };
+                let args = NewArgs { folder: folder.clone(), lang, template, site: false, empty: false };
                 assert_eq!(run(&args).unwrap(), ExitCode::SUCCESS);
                 assert!(run(&args).unwrap_err().to_string().contains("already exists"));
                 let mut expected = [expected, &["PersistentVolumeClaim"]].concat();
@@ -143,8 +162,28 @@ mod tests {
                 assert_eq!(kinds(&folder), expected, "{args:?}");
             }
         }
-        let wrong = NewArgs { folder: parent.path().join("My App"), lang: Language::C, template: None };
+        let wrong = NewArgs {
+            folder: parent.path().join("My App"),
+            lang: Language::C,
+            template: None,
+            site: false,
+            empty: false,
+        };
         assert!(run(&wrong).is_err());
+    }
+
+    #[test]
+    fn a_site_becomes_a_part_of_the_project_around_it() {
+        let parent = tempfile::tempdir().unwrap();
+        let root = parent.path().join("store");
+        for (folder, site) in [(root.clone(), false), (root.join("web"), true), (root.join("help"), true)] {
+            let args = NewArgs { folder, lang: Language::Rust, template: None, site, empty: !site };
+            assert_eq!(run(&args).unwrap(), ExitCode::SUCCESS);
+        }
+        let content = Sources::new(vec![root], false, Vec::new()).unwrap().first;
+        assert_eq!(Vec::from_iter(content.modules.iter().map(|module| &module.name)), ["web", "help"]);
+        let text = serde_json::to_string(&content.manifests).unwrap();
+        assert!(content.modules.iter().all(|module| text.contains(&module.image)), "{text}");
     }
 
     #[test]
@@ -178,7 +217,13 @@ mod tests {
         ] {
             for &template in Template::value_variants() {
                 let folder = parent.path().join(format!("{lang:?}/{template:?}/my-app"));
-                let args = NewArgs { folder: folder.clone(), lang, template: Some(template) };
+                let args = NewArgs {
+                    folder: folder.clone(),
+                    lang,
+                    template: Some(template),
+                    site: false,
+                    empty: false,
+                };
                 assert_eq!(run(&args).unwrap(), ExitCode::SUCCESS);
                 std::os::unix::fs::symlink("/bin/sh", folder.join("sh")).unwrap();
                 let mut build = std::process::Command::new("/bin/sh");

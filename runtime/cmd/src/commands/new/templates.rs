@@ -145,6 +145,21 @@ pub(super) fn files(name: &str, language: Language, template: Option<Template>) 
     files
 }
 
+/// The files of a static site, or else of a project that has only parts.
+pub(super) fn without_program(name: &str, is_site: bool) -> Vec<(&'static str, String)> {
+    let files: &[File] = if is_site {
+        &[
+            ("sampan.yaml", text!("site/sampan.yaml")),
+            ("app.yaml", text!("site/app.yaml")),
+            ("public/index.html", text!("site/index.html")),
+        ]
+    } else {
+        &[("sampan.yaml", text!("empty.yaml"))]
+    };
+    let ignored = (".gitignore", "/device.env\n*.bundle\n");
+    files.iter().chain([&ignored]).map(|(path, text)| (*path, fill(text, &[("{name}", name)]))).collect()
+}
+
 /// The support code, by its paths below [`SUPPORT`].
 pub(super) fn support(language: Language, template: Option<Template>) -> Files {
     let all = files("", language, template).into_iter();
