@@ -20,3 +20,23 @@ pub fn container_images(value: &Value, found: &mut BTreeSet<String>) {
         _ => {}
     }
 }
+
+/// Passes the image's name of each image volume to `visit`, wherever an object has one.
+pub fn visit_image_volumes(value: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
+    match value {
+        Value::Object(members) => {
+            for (key, member) in members {
+                if key == "volumes"
+                    && let Some(volumes) = member.as_array_mut()
+                {
+                    let names =
+                        volumes.iter_mut().filter_map(|volume| volume.pointer_mut("/image/reference"));
+                    names.for_each(&mut *visit);
+                }
+                visit_image_volumes(member, visit);
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| visit_image_volumes(item, visit)),
+        _ => {}
+    }
+}

@@ -9,9 +9,11 @@
 //! linux/…           the blobs of Linux images
 //! manifests.json    the objects, as one list
 //! sbom/…            the bills of materials of images
+//! volumes/…         the files of image volumes, as an archive for each
 //! ```
 //!
-//! The files follow in the order of the list, so the list alone tells where each one is.
+//! The files follow in the order of the list, so the list alone tells where each one is. A file for which the list has a
+//! compressed form is in that form, except in a backup of a store; its size tells which.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,11 +22,10 @@ use std::path::{Path, PathBuf};
 
 use sampan_images::{Digest, TarEntries, TarReader};
 use sampan_util::bounded;
-use sha2::{Digest as _, Sha256};
 use tar::{Builder, Header};
 
 use crate::contents::{LIST, LONGEST_LIST, SIGNATURE, Signed};
-use crate::{BundleError, Contents, Entry, FormatError, PrivateKey, PublicKey};
+use crate::{BundleError, Contents, Entry, FormatError, MANIFESTS, PrivateKey, PublicKey, compression};
 
 /// The size of a header, and the unit to which contents are padded.
 pub(crate) const BLOCK: u64 = 512;
@@ -32,6 +33,9 @@ pub(crate) const BLOCK: u64 = 512;
 const LONGEST_PATH: u64 = 100;
 /// A signature has 64 bytes; this leaves room for other algorithms.
 const LONGEST_SIGNATURE: u64 = 64 << 10;
+
+/// A bundle is compressed only if that saves so many bytes. Versions before 0.8 can install a smaller one.
+const MIN_SAVING: u64 = 1 << 20;
 
 /// Writes all files of a directory as a bundle, and returns `contents` with these files.
 pub fn write(
@@ -41,20 +45,38 @@ pub fn write(
     to: &mut dyn Write,
 ) -> Result<Contents, BundleError> {
     contents.files.clear();
+    let scratch = tempfile::tempdir()?;
+    let compressed_file = |entry: &Entry| scratch.path().join(entry.digest.hex());
+    let mut saving = 0;
     for path in files_of(directory, directory)? {
-        let (digest, size) = Digest::of_reader(&mut File::open(directory.join(&path))?)?;
-        contents.files.insert(path, Entry { size, digest });
+        let file = directory.join(&path);
+        let (digest, size) = Digest::of_reader(&mut File::open(&file)?)?;
+        let mut entry = Entry { size, digest, compressed: None };
+        if path != MANIFESTS {
+            let compressed = compression::compress(&file, &compressed_file(&entry))?;
+            entry.compressed = Some(compressed).filter(|compressed| compressed.size < size - size / 10);
+        }
+        saving += size - entry.transferred().size;
+        contents.files.insert(path, entry);
     }
+    if saving < MIN_SAVING {
+        contents.files.values_mut().for_each(|entry| entry.compressed = None);
+    }
+
     let signed = Signed::sign(contents, key)?;
-    pack(directory, &signed, &signed.contents, to)?;
+    let source = |path: &str, entry: &Entry| match entry.compressed {
+        Some(compressed) => (compressed_file(entry), compressed.size),
+        None => (directory.join(path), entry.size),
+    };
+    pack(&signed, &signed.contents, &source, to)?;
     Ok(signed.contents)
 }
 
-/// Writes an archive with a signed table, and with the files of `contents` from a directory.
+/// Writes an archive with a signed table, and with the files of `contents`. `source` tells the place and the size of each.
 pub(crate) fn pack(
-    directory: &Path,
     signed: &Signed,
     contents: &Contents,
+    source: &dyn Fn(&str, &Entry) -> (PathBuf, u64),
     to: &mut dyn Write,
 ) -> Result<(), BundleError> {
     let Signed { list, signature, .. } = signed;
@@ -62,7 +84,8 @@ pub(crate) fn pack(
     append(&mut archive, LIST, list.len() as u64, &mut list.as_slice())?;
     append(&mut archive, SIGNATURE, signature.len() as u64, &mut signature.as_slice())?;
     for (path, entry) in &contents.files {
-        append(&mut archive, path, entry.size, &mut File::open(directory.join(path))?)?;
+        let (file, size) = source(path, entry);
+        append(&mut archive, path, size, &mut File::open(file)?)?;
     }
     Ok(archive.into_inner()?.flush()?)
 }
@@ -141,7 +164,7 @@ pub(crate) fn offsets(signed: &Signed) -> BTreeMap<String, u64> {
         let headers = if length > LONGEST_PATH { 2 * BLOCK + padded(length + 1) } else { BLOCK };
         let offset = next.saturating_add(headers);
         offsets.insert(path.clone(), offset);
-        next = offset.saturating_add(padded(entry.size));
+        next = offset.saturating_add(padded(entry.transferred().size));
     }
     offsets
 }
@@ -165,11 +188,17 @@ pub(crate) fn files(
         let Some(wanted) = contents.files.get(&path).filter(|_| is_first) else {
             return Err(BundleError::Changed(path));
         };
-        let mut to =
-            HashingWriter { hash: Sha256::new(), file: place(&path, wanted).map(File::create).transpose()? };
-        let size = io::copy(&mut (&mut entry).take(wanted.size.saturating_add(1)), &mut to)?;
-        let hash: [u8; 32] = to.hash.finalize().into();
-        if size != wanted.size || hash != *wanted.digest.bytes() {
+        let mut to: Box<dyn Write> = match place(&path, wanted) {
+            Some(file) => Box::new(File::create(file)?),
+            None => Box::new(io::sink()),
+        };
+        let is_intact = match wanted.compressed {
+            Some(compressed) if compressed.size == entry.size() => {
+                compression::decompress_checked(&mut entry, wanted, &mut to)?
+            }
+            _ => compression::copy_checked(&mut entry, wanted, &mut to)?,
+        };
+        if !is_intact {
             return Err(BundleError::Changed(path));
         }
     }
@@ -181,26 +210,6 @@ pub(crate) fn require_all(contents: &Contents, offsets: &BTreeMap<String, u64>) 
     match contents.files.keys().find(|path| !offsets.contains_key(*path)) {
         None => Ok(()),
         Some(missing) => Err(BundleError::Changed(missing.clone())),
-    }
-}
-
-/// A writer that hashes all bytes, and may write them to a file.
-struct HashingWriter {
-    hash: Sha256,
-    file: Option<File>,
-}
-
-impl Write for HashingWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if let Some(file) = &mut self.file {
-            file.write_all(bytes)?;
-        }
-        self.hash.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 
@@ -237,6 +246,36 @@ mod tests {
         let found = files(entries, &signed.contents, &mut |_, _| None).unwrap();
         assert_eq!(found, offsets(&signed));
         assert_eq!(head_size(&bytes).unwrap() + BLOCK, found["a"]);
+    }
+
+    #[test]
+    fn a_large_bundle_is_compressed_and_a_store_has_its_content() {
+        let (private, public) = keys();
+        let directory = tempfile::tempdir().unwrap();
+        let module: String = (0..300_000).map(|number| format!("call {} ", number % 997)).collect();
+        std::fs::write(directory.path().join("module"), &module).unwrap();
+        std::fs::write(directory.path().join(MANIFESTS), "{}").unwrap();
+        let mut bytes = Vec::new();
+        write(directory.path(), Contents::new("shop", None), &private, &mut bytes).unwrap();
+        assert!(bytes.len() < module.len() / 10, "{}", bytes.len());
+
+        let [first, second] = ["first", "second"].map(|name| crate::Store::new(&directory.path().join(name)));
+        let bundle =
+            first.receive(&mut bytes.as_slice(), &public, &mut |_, _| Ok::<(), BundleError>(())).unwrap();
+        let mut backup = Vec::new();
+        bundle.export(&mut backup).unwrap();
+        let restored = second.restore(&mut backup.as_slice(), &bundle.digest).unwrap();
+        assert!(std::fs::read_to_string(restored.path("module")).unwrap() == module);
+
+        let start = bytes.windows(4).position(|magic| magic == [0x28, 0xb5, 0x2f, 0xfd]).unwrap();
+        for at in [start, start + 5, start + 100] {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert!(
+                matches!(read(&mut changed.as_slice(), &public), Err(BundleError::Changed(_))),
+                "byte {at}"
+            );
+        }
     }
 
     #[test]

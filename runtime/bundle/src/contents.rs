@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
 
-use sampan_images::{Digest, LinuxImage};
+use sampan_images::{BlobRequest, Digest, LinuxImage};
 use serde::{Deserialize, Serialize};
 
 use crate::{BundleError, FormatError, PrivateKey, PublicKey, Version};
@@ -13,7 +13,9 @@ const FIRST_FORMAT: u32 = 1;
 /// The format of bundles that a reader of the first format would apply wrongly: with Linux images or variables.
 const SECOND_FORMAT: u32 = 2;
 /// The format of bundles with an image that refers to the built-in engine, which earlier readers take for damaged.
-const LATEST_FORMAT: u32 = 3;
+const THIRD_FORMAT: u32 = 3;
+/// The format of bundles with compressed files or with the images of volumes.
+const LATEST_FORMAT: u32 = 4;
 pub(crate) const LIST: &str = "bundle.json";
 pub(crate) const SIGNATURE: &str = "signature";
 /// The largest size, in bytes, of `bundle.json`, which is read before its signature is verified.
@@ -26,6 +28,8 @@ pub const MAX_MANIFESTS: u64 = 16 << 20;
 pub const IMAGES: &str = "images";
 /// The directory with the blobs of its Linux images, each named by the digits of its digest.
 pub const LINUX: &str = "linux";
+/// The directory with an archive for each image of its volumes.
+pub const VOLUMES: &str = "volumes";
 /// The directory with its compiled code.
 pub const COMPILED: &str = "compiled";
 
@@ -51,6 +55,9 @@ pub struct Contents {
     /// Its Linux images.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub linux_images: Vec<LinuxImage>,
+    /// The paths of the archives with the files of its image volumes, by the names of their images.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, String>,
     /// Its compiled code.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compiled: Vec<CompiledCode>,
@@ -76,6 +83,28 @@ pub struct Entry {
     /// The digest of its content.
     #[serde(rename = "sha256", with = "digits")]
     pub digest: Digest,
+    /// The form in which it travels, if that is another one. A store has the content itself.
+    #[serde(rename = "zstd", default, skip_serializing_if = "Option::is_none")]
+    pub compressed: Option<Compressed>,
+}
+
+/// The compressed form of a file. It is smaller than the file.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq, Eq)]
+pub struct Compressed {
+    /// Its size in bytes.
+    pub size: u64,
+    /// Its digest.
+    #[serde(rename = "sha256", with = "digits")]
+    pub digest: Digest,
+}
+
+impl Entry {
+    /// The size and the digest that the file has in a bundle's file, and in a registry.
+    pub(crate) fn transferred(&self) -> BlobRequest {
+        let (size, digest) =
+            self.compressed.map_or((self.size, self.digest), |form| (form.size, form.digest));
+        BlobRequest { digest, size }
+    }
 }
 
 /// The code of one module for one processor.
@@ -89,6 +118,9 @@ pub struct CompiledCode {
     pub engine: String,
     /// Its file in the bundle.
     pub path: String,
+    /// Whether that file is [compressed](crate::compress), also in a store: a machine needs one of the variants, and only once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_compressed: bool,
 }
 
 /// When `${VAR}` in the manifests of a bundle is replaced.
@@ -126,10 +158,10 @@ impl Contents {
         Self { format: FIRST_FORMAT, name: name.to_owned(), version, ..Self::default() }
     }
 
-    /// The total size of its files, in bytes.
+    /// The total size of its files as they travel, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.files.values().fold(0, |sum, entry| sum.saturating_add(entry.size))
+        self.files.values().fold(0, |sum, entry| sum.saturating_add(entry.transferred().size))
     }
 
     /// The same table with only the files that hold no Secrets.
@@ -160,8 +192,9 @@ impl Contents {
         if let Some(path) = contents.files.keys().find(|path| !is_plain(path)) {
             return Err(BundleError::Format(FormatError::ForbiddenPath(path.clone())));
         }
-        if let Some(code) = contents.compiled.iter().find(|code| !contents.files.contains_key(&code.path)) {
-            return Err(BundleError::Format(FormatError::Missing(code.path.clone())));
+        let mut named = contents.compiled.iter().map(|code| &code.path).chain(contents.volumes.values());
+        if let Some(path) = named.find(|path| !contents.files.contains_key(*path)) {
+            return Err(BundleError::Format(FormatError::Missing(path.clone())));
         }
         Ok(contents)
     }
@@ -185,8 +218,11 @@ impl Signed {
     /// Signs a table, in the earliest format that can hold it.
     pub(crate) fn sign(mut contents: Contents, key: &PrivateKey) -> Result<Self, BundleError> {
         let is_plain = contents.linux_images.is_empty() && contents.substitution != Substitution::Always;
-        contents.format = if contents.uses_engine {
+        let is_compressed = contents.files.values().any(|entry| entry.compressed.is_some());
+        contents.format = if is_compressed || !contents.volumes.is_empty() {
             LATEST_FORMAT
+        } else if contents.uses_engine {
+            THIRD_FORMAT
         } else if is_plain {
             FIRST_FORMAT
         } else {
@@ -235,7 +271,7 @@ mod tests {
         assert_eq!((old.version.as_ref(), old.substitution, old.size()), (None, Substitution::Never, 2));
         let new = Contents::new("shop", "0".parse().ok());
         assert!(old.is_older_than(&new) && !new.is_older_than(&old) && !old.is_older_than(&old));
-        assert!(Contents::parse(br#"{"version":4}"#).unwrap_err().to_string().contains("version 4"));
+        assert!(Contents::parse(br#"{"version":5}"#).unwrap_err().to_string().contains("version 5"));
     }
 
     #[test]

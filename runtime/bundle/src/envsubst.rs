@@ -23,8 +23,10 @@ pub(crate) enum ExpandError {
 
 /// Replaces expressions, and records which variables they name.
 pub(crate) struct Expander<'a> {
-    /// `None` at a site without variables: an expression that needs a value stays as it is there.
+    /// `None` at a site without variables.
     variables: Option<&'a Variables>,
+    /// Whether an expression that needs a missing value stays as it is written.
+    pub(crate) keeps_undefined: bool,
     /// How often a variable without a value or a default was used.
     misses: usize,
     /// The variables that the string in progress assigns, at a site without variables. Their defaults are the shell's.
@@ -38,6 +40,7 @@ impl<'a> Expander<'a> {
     pub(crate) fn new(variables: Option<&'a Variables>) -> Self {
         Self {
             variables,
+            keeps_undefined: variables.is_none(),
             misses: 0,
             assigned: BTreeSet::new(),
             named: BTreeSet::new(),
@@ -71,7 +74,7 @@ impl<'a> Expander<'a> {
                 split(after, '}').filter(|_| depth < MAX_DEPTH).ok_or_else(malformed)?;
             let misses = self.misses;
             let value = self.evaluate(expression, depth + 1)?.ok_or_else(malformed)?;
-            if self.variables.is_none() && self.misses > misses && depth == 0 {
+            if self.keeps_undefined && self.misses > misses && depth == 0 {
                 result.extend(["${", expression, "}"]);
             } else {
                 result.push_str(&value);

@@ -7,7 +7,9 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
 mod archive;
+mod compression;
 mod contents;
+mod env_file;
 mod envsubst;
 mod error;
 mod hooks;
@@ -21,9 +23,12 @@ mod variables;
 mod version;
 
 pub use archive::{read, write};
+pub use compression::{compress, decompress};
 pub use contents::{
-    COMPILED, CompiledCode, Contents, Entry, IMAGES, LINUX, MANIFESTS, MAX_MANIFESTS, Substitution,
+    COMPILED, CompiledCode, Compressed, Contents, Entry, IMAGES, LINUX, MANIFESTS, MAX_MANIFESTS,
+    Substitution, VOLUMES,
 };
+pub use env_file::{EnvFileError, read_variables};
 pub use error::{BundleError, FormatError, InputError, KeyError};
 pub use hooks::{DeletePolicy, Hook, HookEvent};
 pub use keys::{PrivateKey, PublicKey, generate};
@@ -33,5 +38,5 @@ pub use sampan_images::{Access, Digest, LinuxImage, LinuxPlatform};
 pub use sbom::{MAX_SBOM, MAX_SBOMS, SBOMS, Sbom, SbomError, read_sbom};
 pub use source::{Offer, Revision, Selector, Source};
 pub use store::{Bundle, Store};
-pub use variables::{Rendered, Usage, Variables, expand, inspect};
+pub use variables::{Rendered, Usage, Variables, expand, inspect, render_known};
 pub use version::{Version, VersionRange};

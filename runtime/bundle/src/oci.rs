@@ -28,9 +28,9 @@ const TITLE: &str = "org.opencontainers.image.title";
 /// The media types of a bundle in a registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MediaTypes {
-    /// Sampan's own, which all versions read.
+    /// Sampan's own.
     Sampan,
-    /// Those of an OCI image, which GitLab's registry accepts. Versions from 0.5 on read them.
+    /// Those of an OCI image, which GitLab's registry accepts.
     Oci,
 }
 
@@ -182,9 +182,9 @@ pub async fn push(
         let Some(&offset) = offsets.get(path).filter(|_| entry.size > 0 && seen.insert(entry.digest)) else {
             continue;
         };
-        let blob = BlobRequest { digest: entry.digest, size: entry.size };
+        let blob = entry.transferred();
         blobs.files.push((path.as_str(), blob));
-        payloads.push((blob, Payload::File { path: file.to_owned(), offset, size: entry.size }));
+        payloads.push((blob, Payload::File { path: file.to_owned(), offset, size: blob.size }));
     }
     let (mut form, mut uploaded) = (media_types.unwrap_or(MediaTypes::Sampan), 0);
     loop {

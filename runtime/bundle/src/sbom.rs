@@ -37,9 +37,8 @@ pub enum SbomError {
 impl Sbom {
     /// Accepts a JSON document that declares one of the two formats.
     pub fn parse(bytes: Vec<u8>) -> Result<Self, SbomError> {
-        // Tools on Windows write a byte order mark.
-        let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        let document: Value = serde_json::from_slice(json).map_err(SbomError::Json)?;
+        let document: Value =
+            serde_json::from_str(&sampan_util::text::lossy(&bytes)).map_err(SbomError::Json)?;
         if !is_cyclonedx(&document) && !is_spdx(&document) {
             return Err(SbomError::UnknownFormat);
         }

@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-use sampan_images::{Access, BlobRequest, Digest, Registry, Repository, TransferError, WebFile};
+use sampan_images::{Access, Digest, Registry, Repository, TransferError, WebFile};
 use sampan_resources::{Budget, Consumer};
 use serde::{Deserialize, Serialize};
 
@@ -188,7 +188,7 @@ impl Offer {
         self.signed.digest()
     }
 
-    /// Downloads one file, and checks it.
+    /// Downloads one file in the form in which it travels, and checks that.
     pub(crate) async fn download(
         &self,
         path: &str,
@@ -199,7 +199,7 @@ impl Offer {
         if entry.size == 0 {
             return Ok(std::fs::write(to, [])?);
         }
-        let wanted = BlobRequest { digest: entry.digest, size: entry.size };
+        let wanted = entry.transferred();
         let fetched = match &self.source.0 {
             SourceLocation::Registry(repository, _) => repository.download(wanted, parts, to).await,
             SourceLocation::Web(file) => {

@@ -32,7 +32,7 @@ use serde_json::Value;
 use crate::contents::{LIST, LONGEST_LIST, SIGNATURE, Signed};
 use crate::{
     BundleError, Contents, Entry, FormatError, IMAGES, MANIFESTS, Offer, PublicKey, Rendered, Variables,
-    archive,
+    archive, compression,
 };
 
 const BLOBS: &str = "blobs";
@@ -209,7 +209,12 @@ impl Store {
         .await?;
         let parts = self.directory.join(PARTS);
         for (path, entry) in &missing {
-            offer.download(path, entry, &parts, &self.blob(&entry.digest)).await?;
+            let download = self.blob(&entry.transferred().digest);
+            offer.download(path, entry, &parts, &download).await?;
+            if entry.compressed.is_some() {
+                let (store, path, entry) = (self.clone(), path.clone(), *entry);
+                blocking(move || store.decompress(&download, &path, &entry)).await?;
+            }
         }
         let (store, signed) = (self.clone(), offer.signed.clone());
         blocking(move || {
@@ -220,6 +225,17 @@ impl Store {
             Ok(bundle)
         })
         .await
+    }
+
+    /// Replaces the compressed form of the file at `path` of a bundle by its content.
+    fn decompress(&self, download: &Path, path: &str, entry: &Entry) -> Result<(), BundleError> {
+        let new = AtomicFile::create_in(&self.directory.join(TMP), &self.blob(&entry.digest), Mode::PRIVATE)?;
+        let is_intact = compression::decompress_checked(File::open(download)?, entry, &mut new.file())?;
+        durable::remove(download)?;
+        if !is_intact {
+            return Err(BundleError::Changed(path.to_owned()));
+        }
+        Ok(new.commit(Durability::Content)?)
     }
 
     /// The table of the bundle with this digest, if the store has it. It has that digest itself.
@@ -278,7 +294,9 @@ impl Store {
         let mut needed: BTreeSet<String> = BTreeSet::new();
         let table = |list: &Path| Contents::parse(&bounded::read_small(list).ok()?).ok();
         let mut need = |contents: Option<Contents>| {
-            needed.extend(contents.iter().flat_map(|one| one.files.values()).map(|entry| entry.digest.hex()));
+            for entry in contents.iter().flat_map(|one| one.files.values()) {
+                needed.extend([entry.digest.hex(), entry.transferred().digest.hex()]);
+            }
         };
         self.clear(TMP, &mut |_, _| false)?;
         for name in durable::names(&self.directory.join(BUNDLES))? {
@@ -376,9 +394,14 @@ impl Store {
                 continue;
             }
             durable::remove(&blob)?;
-            let parts = [blob.with_extension("part"), self.directory.join(PARTS).join(entry.digest.hex())];
+            let download = entry.transferred().digest;
+            let parts = [
+                self.blob(&download).with_extension("part"),
+                self.directory.join(PARTS).join(download.hex()),
+            ];
             let begun = parts.iter().filter_map(|part| fs::metadata(part).ok()).map(|part| part.len()).max();
-            needed = needed.saturating_add(entry.size.saturating_sub(begun.unwrap_or(0)));
+            let size = entry.size.saturating_add(entry.compressed.map_or(0, |compressed| compressed.size));
+            needed = needed.saturating_add(size.saturating_sub(begun.unwrap_or(0)));
             missing.push((path.clone(), *entry));
         }
         let free = sampan_util::disk::available_space(self.directory.as_path()).unwrap_or(u64::MAX);
@@ -485,7 +508,8 @@ impl Bundle {
         let (list, signature) =
             (bounded::read_small(self.path(LIST))?, bounded::read_small(self.path(SIGNATURE))?);
         let signed = Signed { contents: self.contents.clone(), list, signature };
-        archive::pack(&self.directory, &signed, &self.contents.without_manifests(), to)
+        let source = |path: &str, entry: &Entry| (self.path(path), entry.size);
+        archive::pack(&signed, &self.contents.without_manifests(), &source, to)
     }
 
     /// A reader of its manifests, which does not compare them with their digest.

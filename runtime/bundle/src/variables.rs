@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sampan_api::schema::{self, Field, Kind, Message, Shape};
 use sampan_api::strict;
+pub(crate) use sampan_util::json::text;
 use serde_json::{Map, Value};
 
 use crate::envsubst::{ExpandError, Expander};
@@ -25,7 +26,7 @@ pub type Variables = BTreeMap<String, String>;
 pub struct Rendered {
     /// The objects.
     pub objects: Vec<Value>,
-    /// The variables that became empty, because the site has variables, but no value for these, and they have no default.
+    /// The variables that have neither a value nor a default, at a site that has variables.
     pub undefined: BTreeSet<String>,
 }
 
@@ -83,18 +84,28 @@ impl Substitution {
             (Self::Never, _) | (Self::IfConfigured, None) => {
                 Ok(Rendered { objects, undefined: BTreeSet::new() })
             }
-            _ => replace(objects, variables),
+            _ => replace(objects, variables, Expander::new(variables)),
         }
     }
 }
 
-fn replace(mut objects: Vec<Value>, variables: Option<&Variables>) -> Result<Rendered, BundleError> {
+/// Replaces the variables that have a value or a default. The others stay as they are written.
+pub fn render_known(objects: Vec<Value>, variables: &Variables) -> Result<Rendered, BundleError> {
+    let mut expander = Expander::new(Some(variables));
+    expander.keeps_undefined = true;
+    replace(objects, Some(variables), expander)
+}
+
+fn replace(
+    mut objects: Vec<Value>,
+    variables: Option<&Variables>,
+    mut expander: Expander<'_>,
+) -> Result<Rendered, BundleError> {
     let is_definition = |object: &&Value| text(object, "/kind") == "CustomResourceDefinition";
     // Definitions are large, so only those that have objects here are copied.
     let kinds: BTreeSet<&str> = objects.iter().map(|object| text(object, "/kind")).collect();
     let is_used = |definition: &&Value| kinds.contains(text(definition, "/spec/names/kind"));
     let definitions: Vec<Value> = objects.iter().filter(is_definition).filter(is_used).cloned().collect();
-    let mut expander = Expander::new(variables);
     for object in objects.iter_mut().filter(|object| !is_disabled(object)) {
         let what = format!("{} {}", text(object, "/kind"), text(object, "/metadata/name"));
         let fault = |error: SubstitutionError| BundleError::Variable(format!("{what}: {error}"));
@@ -151,10 +162,6 @@ fn variable_image(value: &Value) -> Option<&str> {
         Value::Array(items) => items.iter().find_map(variable_image),
         _ => None,
     }
-}
-
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The values of an object's labels and annotations that choose its variables.

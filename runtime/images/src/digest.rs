@@ -114,19 +114,19 @@ impl From<Digest> for String {
 }
 
 /// A reader or writer that computes the digest of the bytes that pass through it.
-pub(crate) struct Hashing<T> {
+pub struct Hashing<T> {
     inner: T,
     hash: Sha256,
 }
 
 impl<T> Hashing<T> {
     /// A wrapper through which no bytes have passed yet.
-    pub(crate) fn new(inner: T) -> Self {
+    pub fn new(inner: T) -> Self {
         Self { inner, hash: Sha256::new() }
     }
 
     /// The digest of the bytes that have passed.
-    pub(crate) fn finish(self) -> Digest {
+    pub fn finish(self) -> Digest {
         Digest(self.hash.finalize().into())
     }
 

@@ -38,8 +38,7 @@ pub use detect::{
     SPIN_V1_HANDLER, SPIN_V1_INTERFACE, TRIGGERS, Unrunnable, allows_reuse, detect, flavor,
     foreign_handler_cure, is_synchronous,
 };
-use digest::Hashing;
-pub use digest::{Digest, DigestError};
+pub use digest::{Digest, DigestError, Hashing};
 pub use embedded::{ENGINE, TOOLBOX, sqlite_module};
 pub use error::LibraryError;
 pub use exchange::{ImageDescription, ImageKind, Libraries, MissingPart};

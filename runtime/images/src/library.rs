@@ -7,6 +7,7 @@
 //! <images>/pull-…                pulls under way
 //! <images>/parts/<hex>           what broken pulls have fetched of a blob
 //! <images>/volumes/…             images that are mounted as volumes, see `volumes`
+//! <images>/refusals.json         images of registries that are not for WebAssembly, see `refusals`
 //! <images>/lock                  held while anything is changed
 //! ```
 //!
@@ -17,6 +18,7 @@
 
 mod check;
 mod exchange;
+mod refusals;
 
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::OsString;
@@ -250,7 +252,7 @@ impl Library {
         for digest in &record.content.blobs {
             let path = other.blobs.join(digest.hex());
             let size = fs::metadata(&path).map_err(LibraryError::io("reading", &path))?.len();
-            self.adopt(&Blob { digest: *digest, size, path: path.clone() })
+            self.share(&Blob { digest: *digest, size, path: path.clone() })
                 .map_err(|fault| fault.of(&path))?;
         }
         durable::sync_directory(&self.blobs).map_err(LibraryError::io("writing", &self.blobs))?;
@@ -425,6 +427,20 @@ impl Library {
         self.list.lock(&self.tmp)
     }
 
+    /// Like [`Self::adopt`], for a file of sampan's that never changes, such as a bundle's. A large one is linked, so that it
+    /// takes its space once. Of a small one, the second copy is worth having: it repairs the first.
+    fn share(&self, blob: &Blob) -> Result<(), ImportError> {
+        const MIN_LINKED_BYTES: u64 = 1 << 20;
+
+        let path = self.blobs.join(blob.digest.hex());
+        let is_large = fs::metadata(&blob.path).is_ok_and(|found| found.len() >= MIN_LINKED_BYTES);
+        if is_large && fs::hard_link(&blob.path, &path).is_ok() {
+            File::open(&path).and_then(|file| file.sync_all()).map_err(ImportError::io("writing", &path))?;
+        }
+        // This checks the link, and copies where none could be made.
+        self.adopt(blob)
+    }
+
     /// Copies a blob into the library unless the library has it already, complete.
     fn adopt(&self, blob: &Blob) -> Result<(), ImportError> {
         let path = self.blobs.join(blob.digest.hex());
@@ -472,7 +488,7 @@ impl Destination for Library {
     ) -> Result<Option<StoredImage>, LibraryError> {
         let find = |index: &Index| index.images.iter().find(|image| image.digests.contains(digest)).cloned();
         match find(&*self.index()?) {
-            None => return Ok(None),
+            None => return refusals::check(&self.directory, reference, digest).map(|()| None),
             Some(record) if matches!(self.upgrade_of(&record), Upgrade::Replace) => return Ok(None),
             Some(record)
                 if !record
@@ -494,6 +510,12 @@ impl Destination for Library {
         index.add(reference, record);
         self.write(&index)?;
         Ok(find(&index).map(|record| self.stored_image(&record)))
+    }
+
+    fn refuse(&self, image: &Reference, digest: &Digest, why: &str) {
+        if let Err(error) = refusals::add(&self.directory, image, digest, why) {
+            tracing::debug!(%error, %image, "failed to note that an image is not for WebAssembly");
+        }
     }
 
     fn staging(&self) -> Result<tempfile::TempDir, LibraryError> {

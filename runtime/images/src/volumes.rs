@@ -95,7 +95,7 @@ impl VolumeLibrary {
         Some(self.directory.join(id.hex())).filter(|path| path.is_dir())
     }
 
-    /// Adds an image, an archive or a single file under a name, so that volumes can show its files.
+    /// Adds an image, an archive, a directory or a single file under a name, so that volumes can show its files.
     ///
     /// # Errors
     /// When the name is invalid or the file cannot be used; nothing has changed then.

@@ -5,12 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sampan_bundle::{COMPILED, CompiledCode, Contents, IMAGES, LINUX, LinuxImage};
-use sampan_cri::ImageError;
-use sampan_images::{Digest, ImageSource, Library, LibraryError, Puller, Registry, StoredImage};
-use sampan_wasm::artifact::{Compiler, Processor};
+use sampan_bundle::{Contents, IMAGES, LINUX, LinuxImage, VOLUMES};
+use sampan_cri::{ImageError, ImageService as _};
+use sampan_images::{
+    Digest, ImageSource, Library, LibraryError, Puller, Registry, StoredImage, VolumeLibrary, VolumeStore,
+};
 
-use super::print_notice;
+use super::code::{self, Targets};
+use super::{Failure, print_notice};
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::args::MakeArgs;
 use sampan_dev::sources::Content;
@@ -26,7 +28,7 @@ enum Packed {
 /// The places from which images are taken, and to which they are copied.
 struct Packer<'a> {
     given: BTreeMap<String, ImageSource>,
-    own: Option<Library>,
+    own: Option<Arc<Library>>,
     registry: Arc<Registry>,
     /// A library for pulls, so that the bundle's has only imported images and nothing else.
     pulled: Arc<Library>,
@@ -39,6 +41,7 @@ struct Packer<'a> {
 pub(super) async fn pack_all(
     args: &MakeArgs,
     content: &Content,
+    targets: &Targets,
     directory: &Path,
     contents: &mut Contents,
 ) -> Result<(), CommandError> {
@@ -49,7 +52,7 @@ pub(super) async fn pack_all(
         let (name, file) = option.split_once('=').ok_or_else(wrong)?;
         given.entry(name.to_owned()).or_insert_with(|| ImageSource::new(file));
     }
-    let wanted = image_names(content, &given);
+    let (wanted, volumes) = image_names(content, &given)?;
     for module in &content.modules {
         given.entry(module.image.clone()).or_insert_with(|| module.source.clone());
     }
@@ -57,17 +60,19 @@ pub(super) async fn pack_all(
     let scratch = tempfile::tempdir().with_context(cannot)?;
     let packer = Packer {
         given,
-        own: own.filter(|path| path.exists()).and_then(|path| open_own(&path)),
+        own: own.filter(|path| path.exists()).and_then(|path| open_own(&path)).map(Arc::new),
         registry: Arc::new(super::registries(args.private_registry.as_deref(), &args.data).client()),
         pulled: Arc::new(Library::open(scratch.path()).with_context(cannot)?),
         library: Library::open(&directory.join(IMAGES)).with_context(cannot)?,
         linux: directory.join(LINUX),
-        platforms: &args.platform,
+        platforms: &targets.platforms,
     };
-    fs::create_dir_all(&packer.linux)
-        .and_then(|()| fs::create_dir_all(directory.join(COMPILED)))
-        .with_context(cannot)?;
-    let processors = BTreeSet::from_iter(args.compile_for.iter().copied());
+    fs::create_dir_all(&packer.linux).with_context(cannot)?;
+    for name in volumes {
+        let path =
+            Box::pin(packer.pack_volume(&name, directory)).await.with_context(|| format!("image {name}"))?;
+        contents.volumes.insert(name, path);
+    }
     for name in wanted {
         let image = match Box::pin(packer.pack(&name)).await.with_context(|| format!("image {name}"))? {
             Packed::Linux(image) => {
@@ -84,42 +89,59 @@ pub(super) async fn pack_all(
                 image
             }
         };
-        for processor in &processors {
-            let failed = || format!("failed to compile {name} for {processor}");
-            packer.library.check(&image).with_context(failed)?;
-            Box::pin(compile(&image, *processor, directory, &mut contents.compiled))
-                .await
-                .with_context(failed)?;
-        }
+        let failed = || format!("failed to compile {name}");
+        packer.library.check(&image).with_context(failed)?;
+        Box::pin(code::add(&image, targets, directory, &mut contents.compiled)).await.with_context(failed)?;
     }
     Ok(())
 }
 
-/// The names of the images to pack. A name with variables counts with their defaults, and so does every image from
-/// `--image` then, since a site may choose it.
-fn image_names(content: &Content, given: &BTreeMap<String, ImageSource>) -> BTreeSet<String> {
-    let (mut named, mut wanted) = (BTreeSet::new(), BTreeSet::new());
-    content
-        .manifests
-        .iter()
-        .for_each(|manifest| sampan_manifests::container_images(&manifest.object, &mut named));
-    for name in named {
-        if !name.contains("${") {
-            wanted.insert(name);
-            continue;
-        }
-        wanted.extend(given.keys().cloned());
+type Names = BTreeSet<String>;
+
+/// The names of the images to pack, for containers and for volumes.
+fn image_names(
+    content: &Content,
+    given: &BTreeMap<String, ImageSource>,
+) -> Result<(Names, Names), CommandError> {
+    let (mut programs, mut volumes) = (Names::new(), Names::new());
+    for manifest in &content.manifests {
+        sampan_manifests::container_images(&manifest.object, &mut programs);
+        sampan_manifests::visit_image_volumes(&mut manifest.object.clone(), &mut |name| {
+            volumes.extend(name.as_str().map(str::to_owned));
+        });
+    }
+    // A site may choose any image from `--image` for a name with variables.
+    let has_variable = |names: &Names| names.iter().any(|name| name.contains("${"));
+    let unused: Vec<_> =
+        given.keys().filter(|name| !programs.contains(*name) && !volumes.contains(*name)).collect();
+    if has_variable(&programs) {
+        programs.extend(unused.into_iter().cloned());
+    } else if has_variable(&volumes) {
+        volumes.extend(unused.into_iter().cloned());
+    } else if let Some(name) = unused.first() {
+        let is_built = content.modules.iter().any(|module| module.name == **name);
+        let why = if is_built {
+            "the project builds that image itself"
+        } else {
+            "no container and no volume of the manifests has that image"
+        };
+        return Err(CommandError::new(format!("--image {name}: {why}")));
+    }
+    Ok((with_defaults(programs), with_defaults(volumes)))
+}
+
+fn with_defaults(names: Names) -> Names {
+    let mut expanded = Names::new();
+    for name in names {
         match sampan_bundle::expand(&name) {
-            Some(default) => wanted.extend([default]),
+            Some(default) => expanded.extend([default]),
             None => print_notice(&format!(
                 "image {name} has a variable without a default: sites pull it, unless --image adds it"
             )),
         }
     }
-    wanted
+    expanded
 }
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 impl Packer<'_> {
     /// Takes an image from its file, the program, this machine's images or its registry. One for both kinds counts as one
@@ -163,6 +185,34 @@ impl Packer<'_> {
             self.library.copy_image_from(&self.pulled, name)?.ok_or("the pulled image has disappeared")?;
         Ok(Packed::Wasm(Box::new(image)))
     }
+
+    /// Writes the files of a volume's image as an archive, and returns the path of that in the bundle.
+    async fn pack_volume(&self, name: &str, directory: &Path) -> Result<String, Failure> {
+        let own = self.own.clone().map(VolumeLibrary::open).transpose()?;
+        let of_machine = own.as_ref().map(|own| own.find(name)).transpose()?.flatten();
+        let scratch = VolumeLibrary::open(self.pulled.clone())?;
+        let (library, image) = match (self.given.get(name), own.zip(of_machine)) {
+            (Some(source), _) => {
+                let image = scratch.import(name, &source.file)?;
+                (scratch, image)
+            }
+            (None, Some(found)) => found,
+            (None, None) => {
+                let store = VolumeStore::new(VolumeLibrary::open(self.pulled.clone())?);
+                let store = store.with_registry(Some(self.registry.clone()));
+                (scratch, store.pull(name, &super::access(name).credentials).await?)
+            }
+        };
+        let id: Digest = image.id.parse()?;
+        let path = format!("{VOLUMES}/{}.tar", id.hex());
+        fs::create_dir_all(directory.join(VOLUMES))?;
+        library.write_archive(&id, &directory.join(&path))?;
+        // A node would take an archive without entries for a file.
+        if fs::read_dir(library.path(&image.id).unwrap_or_default())?.next().is_none() {
+            return Err("it has no files".into());
+        }
+        Ok(path)
+    }
 }
 
 /// Opens this machine's images. Those of a service with its own user are open to that user only.
@@ -186,30 +236,6 @@ fn unsupported_image(wasm: &str, linux: &dyn std::error::Error) -> String {
     format!("as a Linux image: {linux}; as WebAssembly: {wasm}")
 }
 
-/// Compiles the modules of an image, unless other images have brought them.
-async fn compile(
-    image: &StoredImage,
-    processor: Processor,
-    directory: &Path,
-    compiled: &mut Vec<CompiledCode>,
-) -> Result<(), Failure> {
-    let name = processor.to_string();
-    if image
-        .modules()
-        .all(|module| compiled.iter().any(|code| code.module == module.digest && code.processor == name))
-    {
-        return Ok(());
-    }
-    for file in Compiler::this_program().compile_image(image, processor, &directory.join(COMPILED)).await? {
-        let path = file.path.strip_prefix(directory)?.to_string_lossy().into_owned();
-        let code = CompiledCode { module: file.module, processor: name.clone(), engine: file.variant, path };
-        if !compiled.contains(&code) {
-            compiled.push(code);
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use sampan_manifests::{Location, Manifest};
@@ -220,12 +246,17 @@ mod tests {
     #[test]
     fn images_are_found_wherever_containers_are_and_have_their_defaults() {
         let containers = json!([{"image": "a"}, {"image": "c:${TAG:=1}"}, {"image": "d:${TAG}"}]);
-        let pod = json!({"containers": containers, "initContainers": [{"image": "b"}]});
+        let volumes = json!([{"image": {"reference": "site"}}]);
+        let pod = json!({"containers": containers, "initContainers": [{"image": "b"}], "volumes": volumes});
         let object =
             json!({"data": {"image": "no"}, "spec": {"jobTemplate": {"spec": {"template": {"spec": pod}}}}});
         let mut content = Content::default();
         content.manifests.push(Manifest { location: Location::default(), object });
         let given = BTreeMap::from([("d:2".to_owned(), ImageSource::new(""))]);
-        assert_eq!(Vec::from_iter(image_names(&content, &given)), ["a", "b", "c:1", "d:2"]);
+        let (programs, volumes) = image_names(&content, &given).unwrap();
+        assert_eq!(Vec::from_iter(programs), ["a", "b", "c:1", "d:2"]);
+        assert_eq!(Vec::from_iter(volumes), ["site"]);
+        let unused = image_names(&Content::default(), &given).unwrap_err().to_string();
+        assert!(unused.starts_with("--image d:2: no container"), "{unused}");
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use sampan_api::scheme;
 use sampan_bundle::{Hook, Substitution};
 use sampan_manifests::{Loaded, Location, Manifest};
+use sampan_util::json::text;
 use serde_json::{Value, json};
 
 use super::print_notice;
@@ -30,10 +31,6 @@ pub(super) fn read(args: &MakeArgs) -> Result<(Content, Substitution), CommandEr
         }
     })?;
     Ok((content, substitution))
-}
-
-fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Names what sites cannot do for each of Helm's hooks, and leaves out those that would never run.

@@ -1,7 +1,9 @@
 //! What a vendor does with bundles: collecting manifests, images and compiled code, and logging in to registries. The
 //! format, the store and the transport are in `sampan-bundle`.
 
+mod code;
 mod docker_config;
+mod fit;
 mod images;
 mod manifests;
 mod sboms;
@@ -16,13 +18,17 @@ use sampan_util::file::{AtomicFile, Durability, Mode};
 use serde_json::{Value, json};
 
 pub(crate) use self::docker_config::access;
+use self::fit::Misfit;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::output::print_notice;
 use sampan_config::args::{DataDirArgs, MakeArgs};
 use sampan_config::installed::InstalledService;
+use sampan_config::pod_settings::memory_for_pods;
 use sampan_config::registries::RegistriesFile;
 use sampan_dev::clusters::select::{Access, ClusterAccess};
 use sampan_dev::clusters::target;
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Writes a bundle.
 pub(crate) fn make(args: &MakeArgs) -> Result<Contents, CommandError> {
@@ -38,6 +44,15 @@ pub(crate) fn make(args: &MakeArgs) -> Result<Contents, CommandError> {
     let sboms = sboms::read(&args.sbom)?;
     let mut contents = Contents::new(name, args.version.clone());
     let (content, substitution) = manifests::read(args)?;
+    let targets = code::Targets::new(args, content.devices.as_ref())?;
+    match targets.memory.map(|memory| fit::check(&content.manifests, memory_for_pods(memory))) {
+        // The devices may form a cluster.
+        Some(Err(misfit @ Misfit::Sum { .. })) => sampan_base::output::warn(&misfit.to_string()),
+        Some(Err(misfit)) => {
+            return Err(CommandError::caused("the application does not fit its devices", misfit));
+        }
+        Some(Ok(())) | None => {}
+    }
     contents.substitution = substitution;
     contents.requires_values = substitution == Substitution::Always;
     let staging = tempfile::tempdir().with_context(|| "failed to create a temporary directory".to_owned())?;
@@ -54,6 +69,7 @@ pub(crate) fn make(args: &MakeArgs) -> Result<Contents, CommandError> {
     sampan_base::runtime::current_thread()?.block_on(Box::pin(images::pack_all(
         args,
         &content,
+        &targets,
         staging.path(),
         &mut contents,
     )))?;

@@ -91,8 +91,7 @@ fn push(args: &PushArgs) -> Result<(), CommandError> {
         }
         if args.media_types.is_none() && pushed.media_types == MediaTypes::Oci {
             sampan_base::output::warn(&format!(
-                "{address} has the media types of an OCI image instead of sampan's own, which some registries reject; \
-                 sites need sampan 0.5 or later to read it"
+                "{address} has the media types of an OCI image instead of sampan's own, which some registries reject"
             ));
         }
     }
@@ -129,7 +128,7 @@ fn print_sbom(file: &Path, name: &str, key: &Path) -> Result<(), CommandError> {
 
 fn describe(contents: &Contents) -> String {
     let version = contents.version.as_ref().map(|version| format!(" {version}")).unwrap_or_default();
-    let count = contents.images.len() + contents.linux_images.len();
+    let count = contents.images.len() + contents.linux_images.len() + contents.volumes.len();
     let mut lines =
         vec![format!("{}{version}, {}, with {count} images", contents.name, image::size(contents.size()))];
     lines.extend(contents.images.iter().map(|name| format!("  {name}")));
@@ -137,6 +136,7 @@ fn describe(contents: &Contents) -> String {
         let platforms: Vec<_> = image.platforms.iter().map(|one| one.platform.as_str()).collect();
         lines.push(format!("  {} ({})", image.name, platforms.join(", ")));
     }
+    lines.extend(contents.volumes.keys().map(|name| format!("  {name} (volume)")));
     let processors: std::collections::BTreeSet<_> =
         contents.compiled.iter().map(|code| code.processor.as_str()).collect();
     if !processors.is_empty() {

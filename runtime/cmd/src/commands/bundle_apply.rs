@@ -123,7 +123,8 @@ fn adopt_code(bundle: &Bundle, data_dir: &Path) -> Result<(), CommandError> {
     let store = super::image::store(&images)?;
     let runtime = sampan_base::runtime::current_thread()?;
     for code in lacking {
-        match runtime.block_on(store.adopt_code(&code.module, &bundle.path(&code.path))) {
+        let file = bundle.path(&code.path);
+        match runtime.block_on(sampan_releases::adopt_code(&store, &code.module, &file, code.is_compressed)) {
             // A tag that the node has already keeps its image until the release switches.
             Ok(()) | Err(ArtifactError::NotFound(_)) => {}
             Err(error @ ArtifactError::Incompatible(_)) => print_notice(&error.to_string()),

@@ -113,7 +113,7 @@ pub struct PushArgs {
     /// One or more of oci://REGISTRY/REPOSITORY:TAG; without a tag, the bundle's version is the tag
     #[arg(value_name = "ADDRESS", required = true)]
     pub addresses: Vec<String>,
-    /// The media types: sampan, or oci, which GitLab's registry accepts and sampan 0.4 cannot read
+    /// The media types: sampan, or oci, which GitLab's registry accepts
     /// [default: sampan, unless the registry rejects them]
     #[arg(long, value_name = "TYPES", value_parser = media_types)]
     pub media_types: Option<MediaTypes>,

@@ -2,17 +2,16 @@
 //! gets code that it cannot afford to compile. [`super::ArtifactCache::adopt`] takes such files in.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use async_trait::async_trait;
-use sampan_images::StoredImage;
 use sampan_images::single_flight::Stage;
 use wasmtime::Engine;
 
 use super::child::CompileMode;
 use super::entries::{CacheEntries, engine_name};
 use super::native::VerifiedCode;
-use super::{ArtifactError, Compiler, CompilerError, Digest, ModuleSource, Processor, Target};
+use super::{ArtifactError, Compiler, CompilerError, Digest, ModuleSource, Target};
 use crate::engine::{EngineClass, config};
 
 /// Why a [`CodeSource`] delivered no code.
@@ -46,17 +45,6 @@ pub trait CodeSource: Send + Sync + 'static {
     ) -> Result<(), CodeSourceError>;
 }
 
-/// A file with the code of one module for one [`Target`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CompiledFile {
-    /// The module's digest.
-    pub module: Digest,
-    /// The target's [`Target::variant`].
-    pub variant: String,
-    /// The file: `<module's hex digits>.<variant>.cwasm`.
-    pub path: PathBuf,
-}
-
 impl Compiler {
     /// Compiles a module for another machine into a file, on at most half of the cores.
     ///
@@ -71,31 +59,6 @@ impl Compiler {
     ) -> Result<(), ArtifactError> {
         target.check().map_err(CompilerError::Target)?;
         Box::pin(self.compile(module, CompileMode::Optimised, Some(target), output, stage)).await
-    }
-
-    /// Compiles all modules of an image for all [`Target::variants`] of a processor, into an existing directory.
-    ///
-    /// # Errors
-    /// As for [`Self::compile_for`].
-    pub async fn compile_image(
-        &self,
-        image: &StoredImage,
-        processor: Processor,
-        directory: &Path,
-    ) -> Result<Vec<CompiledFile>, ArtifactError> {
-        let mut files: Vec<CompiledFile> = Vec::new();
-        let modules: Vec<&ModuleSource> = image.modules().collect();
-        for target in Target::variants(processor) {
-            for module in &modules {
-                let variant = target.variant();
-                let path = directory.join(format!("{}.{variant}.cwasm", module.digest.hex()));
-                if files.iter().all(|file| file.path != path) {
-                    self.compile_for(module, &target, &path, &Stage::default()).await?;
-                    files.push(CompiledFile { module: module.digest, variant, path });
-                }
-            }
-        }
-        Ok(files)
     }
 }
 
@@ -128,11 +91,11 @@ pub fn copy_own_code(images: &Path, module: &Digest, target: &Target, output: &P
 mod tests {
     use std::sync::Arc;
 
-    use sampan_images::Library;
+    use sampan_images::{Library, StoredImage};
 
     use super::*;
     use crate::ImageStore;
-    use crate::artifact::CompilerProcess;
+    use crate::artifact::{CompilerProcess, Processor};
     use crate::engine::Engines;
 
     const MODULE: &str = r#"(module (memory 1) (func (export "_start")))"#;
@@ -177,10 +140,14 @@ mod tests {
         let (store, image) = small_node(directory.path());
         let mut adopted = Vec::new();
         for processor in [Processor::X86_64, Processor::Aarch64, Processor::Armv7] {
-            for file in Compiler::InProcess.compile_image(&image, processor, directory.path()).await.unwrap()
-            {
-                match store.adopt_code(&file.module, &file.path).await {
-                    Ok(()) => adopted.push(file.variant),
+            for target in Target::variants(processor) {
+                let file = directory.path().join(target.variant());
+                Compiler::InProcess
+                    .compile_for(&image.module, &target, &file, &Stage::default())
+                    .await
+                    .unwrap();
+                match store.adopt_code(&image.module.digest, &file).await {
+                    Ok(()) => adopted.push(target.variant()),
                     Err(error) => assert!(matches!(error, ArtifactError::Incompatible(_)), "{error}"),
                 }
             }

@@ -125,6 +125,12 @@ pub enum ModuleError {
 }
 
 impl ArtifactError {
+    /// Whether a compiler that needs so many bytes would not fit even if half of this machine's memory were free.
+    #[must_use]
+    pub fn is_beyond_machine(needed: u64) -> bool {
+        needed > super::footprint::MAX_PAGED.max(sampan_resources::memory().total / 2)
+    }
+
     /// An error of the cache's directory.
     pub(super) fn cache(operation: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::Cache { operation, source: Arc::new(error) }

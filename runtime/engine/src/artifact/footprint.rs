@@ -62,6 +62,12 @@ pub(super) fn estimate(module: &[u8]) -> u64 {
     estimate_without_code(module.len() as u64) + code
 }
 
+/// Whether a machine with so many bytes of memory can be relied on to compile a module, while it runs other pods.
+#[must_use]
+pub fn compiles_beside_pods(module: &[u8], memory: u64) -> bool {
+    estimate(module) <= memory / 4
+}
+
 /// The part of the [`estimate`] that follows from the module's size alone.
 pub(super) fn estimate_without_code(size: u64) -> u64 {
     (8 << 20) + 2 * size

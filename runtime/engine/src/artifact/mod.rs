@@ -24,8 +24,9 @@ pub use self::cache::ArtifactCache;
 pub use self::child::{compile_child, compile_child_main};
 pub use self::class::engine_class;
 pub use self::compiler::{Compiler, CompilerProcess, has_compiler_paged, memory_of_compilers};
-pub use self::cross_compile::{CodeSource, CodeSourceError, CompiledFile, copy_own_code, has_own_code};
+pub use self::cross_compile::{CodeSource, CodeSourceError, copy_own_code, has_own_code};
 pub use self::error::{ArtifactError, CompilerError, ModuleError};
+pub use self::footprint::compiles_beside_pods;
 #[cfg(test)]
 pub(crate) use self::native::tests as testing;
 pub use self::shipped::{ShipError, built_in_modules};

@@ -12,7 +12,7 @@ use super::bundle::Files as _;
 use super::layout::{self, Layout, read_json};
 use super::oci::{Config, Descriptor, ImageIndex, Manifest};
 use super::tree::Tree;
-use super::{archive, layers, saved, source};
+use super::{archive, layers, parts, saved, source};
 use crate::Digest;
 
 /// The annotation with the file name of a layer.
@@ -34,10 +34,15 @@ pub(crate) struct Unpacked {
 }
 
 /// Unpacks the files of an image to a directory below `staging`. `path` is a file or a directory with one or more
-/// images; if there are several, `wanted` says which one to unpack.
+/// images; if there are several, `wanted` says which one to unpack. Any other directory is the content itself.
 pub(crate) fn unpack(path: &Path, wanted: &Reference, staging: &Path) -> Result<Unpacked, ImportError> {
     let root = staging.join("files");
     let mut tree = Tree::create(&root)?;
+    if path.is_dir() && !source::is_image(path) {
+        let archive = parts::pack(path, "", staging)?;
+        layers::unpack_archives(&[archive.path], &mut tree)?;
+        return Ok(Unpacked { id: archive.digest, digests: BTreeSet::new(), size: tree.size(), root });
+    }
     let (id, digests) = match source::kind(path)? {
         source::Kind::Module => single(path, &mut tree)?,
         source::Kind::Layout => of_layout(path, wanted, &mut tree)?,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use sampan_resources::{Budget, Lease};
@@ -314,7 +315,7 @@ fn image(layout: &Layout, descriptor: &Descriptor, staging: &Path) -> Result<Imp
     if let Some(locked) = spin::locked_document(&manifest) {
         return spin::read(layout, (manifest_blob, &manifest), locked, staging);
     }
-    let (config_blob, content, config) = match media_type::config(&manifest.config.media_type) {
+    let (config_blob, content, config) = match manifest.config_kind() {
         media_type::Config::Wasm => {
             let (blob, config) = layout.document::<Config>(&manifest.config)?;
             if !config.platform().is_unknown() && !config.platform().is_wasm() {
@@ -349,6 +350,9 @@ fn sole_module(layout: &Layout, manifest: &Manifest) -> Result<Content, ImportEr
     let kind = |layer: &Descriptor| media_type::layer(&layer.media_type);
     let layers = manifest.layers.iter().filter(|layer| kind(layer) != media_type::Layer::SpinApplication);
     let layers: Vec<_> = layers.collect();
+    if let Some(module) = mislabelled_module(layout, manifest)? {
+        return Ok(module);
+    }
     if let Some(other) = layers.iter().find(|layer| kind(layer) != media_type::Layer::Module) {
         let media_type = &other.media_type;
         return Err(ImportError::unsupported(format!(
@@ -363,6 +367,18 @@ fn sole_module(layout: &Layout, manifest: &Manifest) -> Result<Content, ImportEr
             several.len()
         ))),
     }
+}
+
+/// The only layer, if it is a module whose type says that it is an archive. `oras push` calls each file that by default.
+fn mislabelled_module(layout: &Layout, manifest: &Manifest) -> Result<Option<Content>, ImportError> {
+    let [only] = manifest.layers.as_slice() else { return Ok(None) };
+    if media_type::layer(&only.media_type) != media_type::Layer::Files {
+        return Ok(None);
+    }
+    let module = layout.blob(only)?.path;
+    let mut magic = [0; 4];
+    let is_read = File::open(&module).and_then(|mut file| file.read_exact(&mut magic)).is_ok();
+    Ok((is_read && magic == *b"\0asm").then_some(Content { module, files: None }))
 }
 
 /// The module of a container image: a layer of its own, or a file in layers of files.

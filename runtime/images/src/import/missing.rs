@@ -71,7 +71,7 @@ pub(crate) fn missing_files(root: &Path, wanted: &Reference) -> Result<Vec<Descr
     }
     let (_, manifest) = layout.document::<Manifest>(&manifest)?;
     layout::check(&manifest)?;
-    let describes = media_type::config(&manifest.config.media_type) == media_type::Config::Image;
+    let describes = manifest.config_kind() == media_type::Config::Image;
     let config = describes.then_some(&manifest.config);
     Ok(config.into_iter().chain(&manifest.layers).filter(|blob| !layout.has(blob)).cloned().collect())
 }
@@ -97,7 +97,7 @@ fn missing_indexes(
 
 /// The missing blobs of an image whose manifest exists: configuration, Spin application, then all others.
 fn of_image(layout: &Layout, manifest: &Manifest) -> Result<Vec<Descriptor>, ImportError> {
-    let kind = media_type::config(&manifest.config.media_type);
+    let kind = manifest.config_kind();
     if kind != media_type::Config::Empty && !layout.has(&manifest.config) {
         return Ok(vec![manifest.config.clone()]);
     }

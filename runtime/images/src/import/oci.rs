@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use sampan_util::architecture;
 use serde::Deserialize;
 
-use crate::ImageConfig;
+use crate::{ImageConfig, media_type};
 
 /// A reference to a blob.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -93,6 +93,17 @@ where
     D: serde::Deserializer<'de>,
 {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
+
+impl Manifest {
+    /// The type of its configuration. One without room for a field (no bytes, or `{}`) is empty, whatever its media type.
+    pub(super) fn config_kind(&self) -> media_type::Config {
+        if self.config.size <= 2 {
+            media_type::Config::Empty
+        } else {
+            media_type::config(&self.config.media_type)
+        }
+    }
 }
 
 impl Platform {

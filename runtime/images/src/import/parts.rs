@@ -59,8 +59,20 @@ impl ImageSource {
         };
         let staging = tempfile::tempdir()
             .map_err(LibraryError::io("creating a directory in", &std::env::temp_dir()))?;
-        let files = pack(directory, staging.path()).map_err(|fault| fault.of(directory))?;
+        let files = pack(directory, DIRECTORY, staging.path()).map_err(|fault| fault.of(directory))?;
         Ok(image_id(&module, &files.digest))
+    }
+
+    /// The ID that a file or a directory of files gets as the image of a volume.
+    ///
+    /// # Errors
+    /// When one of the files cannot be read.
+    pub fn volume_id(&self) -> Result<Digest, LibraryError> {
+        let staging = tempfile::tempdir()
+            .map_err(LibraryError::io("creating a directory in", &std::env::temp_dir()))?;
+        let blob =
+            if self.file.is_dir() { pack(&self.file, "", staging.path()) } else { blob_of(&self.file) };
+        blob.map(|blob| blob.digest).map_err(|fault| fault.of(&self.file))
     }
 
     /// The directory with its files, if it has any.
@@ -79,7 +91,7 @@ pub(super) fn read(
     index: &Index,
     staging: &Path,
 ) -> Result<ImportedImage, ImportError> {
-    let files = pack(directory, staging)?;
+    let files = pack(directory, DIRECTORY, staging)?;
     let archive = files.digest;
     let config = ImageConfig { read_only_directory: Some(format!("/{DIRECTORY}")), ..ImageConfig::default() };
     let (module, first) = if from.names_engine() {
@@ -114,13 +126,13 @@ fn image_id(module: &Digest, files: &Digest) -> Digest {
     Digest::of(format!("{module} {files}").as_bytes())
 }
 
-/// Writes the content of a directory into an archive, which depends only on the names and the bytes of the files.
-fn pack(directory: &Path, staging: &Path) -> Result<Blob, ImportError> {
+/// Writes the content of a directory into an archive, below `inside`. It depends only on the names and the bytes of the files.
+pub(super) fn pack(directory: &Path, inside: &str, staging: &Path) -> Result<Blob, ImportError> {
     let path = staging.join("files.tar.zst");
     let bundle = Bundle::create(&path)?;
     // The directory itself is an entry too.
     let mut packer = Packer { bundle, entries_left: limits::FILES - 1, bytes_left: limits::UNPACKED };
-    packer.add_directory(directory, Path::new(DIRECTORY))?;
+    packer.add_directory(directory, Path::new(inside))?;
     packer.bundle.finish()?;
     blob_of(&path)
 }

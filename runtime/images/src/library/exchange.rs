@@ -72,7 +72,7 @@ impl Library {
         let Some(record) = image.record_for(&index, name)? else { return Ok(()) };
         for digest in &record.content.blobs {
             let path = downloaded(digest);
-            self.adopt(&Blob { digest: *digest, size: 0, path: path.clone() })
+            self.share(&Blob { digest: *digest, size: 0, path: path.clone() })
                 .map_err(|fault| fault.of(&path))?;
         }
         durable::sync_directory(&self.blobs).map_err(LibraryError::io("writing", &self.blobs))?;

@@ -23,7 +23,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::model::workloads::{
-    Bindings, always_pulls, complete, has_linux, images_for, site_of, text, visit_containers,
+    Bindings, always_pulls, complete, has_linux, images_for, items, site_of, specs_for, text,
+    visit_containers,
 };
 
 /// The version of a bundle that states none. It is lower than all others.
@@ -40,6 +41,8 @@ pub(crate) struct Package {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     requires_values: bool,
     images: Vec<Image>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    volumes: Vec<Volume>,
     code: Vec<CodeFile>,
     /// The memory of the objects, if they come from a record.
     #[serde(skip)]
@@ -64,6 +67,17 @@ pub(crate) enum Content {
     Linux(LinuxImage),
 }
 
+/// The image of a volume. Workloads always use its pinned name, so it needs no other one on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Volume {
+    /// Its complete name in the manifests.
+    pub(crate) name: String,
+    pub(crate) pinned: String,
+    /// The digest of the archive with its files, and its size in bytes.
+    pub(crate) archive: Digest,
+    pub(crate) size: u64,
+}
+
 /// A file with compiled code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CodeFile {
@@ -71,6 +85,8 @@ pub(crate) struct CodeFile {
     /// The kind of machine that it is for.
     pub(crate) variant: String,
     pub(crate) file: Digest,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_compressed: bool,
 }
 
 /// A package with the site's variables.
@@ -81,6 +97,7 @@ pub(crate) struct Rendering {
     /// Helm's hooks.
     pub(crate) hooks: Vec<Value>,
     pub(crate) images: Vec<Image>,
+    pub(crate) volumes: Vec<Volume>,
     /// The plain names of the images that the objects call by their pinned names.
     pub(crate) pinned: BTreeSet<String>,
     pub(crate) code: Vec<CodeFile>,
@@ -211,6 +228,18 @@ impl Package {
             let content = Content::Linux(image.clone());
             package.images.push(Image::new(&parse(&image.name)?, &contents.name, &image.digest, content));
         }
+        for (name, path) in &contents.volumes {
+            let file =
+                contents.files.get(path).ok_or_else(|| PackageError::MissingImage { name: name.clone() })?;
+            let name = parse(name)?;
+            let pinned = pin(&name, &contents.name, &file.digest);
+            package.volumes.push(Volume {
+                name: name.to_string(),
+                pinned,
+                archive: file.digest,
+                size: file.size,
+            });
+        }
         let sizes: HashMap<_, _> = contents.files.values().map(|file| (file.digest, file.size)).collect();
         let size =
             |blobs: &mut dyn Iterator<Item = &Digest>| blobs.filter_map(|blob| sizes.get(blob)).sum::<u64>();
@@ -227,6 +256,7 @@ impl Package {
                 module: code.module,
                 variant: code.engine.clone(),
                 file: contents.files.get(&code.path)?.digest,
+                is_compressed: code.is_compressed,
             })
         };
         package.code = contents.compiled.iter().filter_map(code).collect();
@@ -248,9 +278,11 @@ impl Package {
         #[derive(Deserialize)]
         struct Images {
             images: Vec<Image>,
+            #[serde(default)]
+            volumes: Vec<Volume>,
         }
-        let Images { images } = serde_json::from_reader(BufReader::new(record))?;
-        Ok(Self { images, ..Self::default() })
+        let Images { images, volumes } = serde_json::from_reader(BufReader::new(record))?;
+        Ok(Self { images, volumes, ..Self::default() })
     }
 
     /// The content of its record.
@@ -265,7 +297,8 @@ impl Package {
 
     /// The names of its images, plain and pinned.
     pub(crate) fn image_names(&self) -> impl Iterator<Item = &String> {
-        self.images.iter().flat_map(|image| [&image.name, &image.pinned])
+        let of_volumes = self.volumes.iter().map(|volume| &volume.pinned);
+        self.images.iter().flat_map(|image| [&image.name, &image.pinned]).chain(of_volumes)
     }
 
     /// The images that need their pinned names because of the running release, which pins `pinned`. An unchanged image
@@ -294,7 +327,7 @@ impl Package {
         variables: Option<&Variables>,
         pinned: &BTreeSet<String>,
     ) -> Result<Rendering, BundleError> {
-        let Self { objects, substitution, requires_values, images, code, lease } = self;
+        let Self { objects, substitution, requires_values, images, volumes, code, lease } = self;
         let no_values = Variables::new();
         let variables = variables.or(requires_values.then_some(&no_values));
         let rendered = substitution.render(objects, variables)?;
@@ -312,7 +345,16 @@ impl Package {
                 members.insert("image".to_owned(), image.pinned.as_str().into());
             }
         };
-        objects.iter_mut().for_each(|object| visit_containers(object, &adapt));
+        let mut pin_volume = |reference: &mut Value| {
+            let name = complete(reference.as_str().unwrap_or_default());
+            if let Some(volume) = volumes.iter().find(|volume| volume.name == name) {
+                *reference = volume.pinned.as_str().into();
+            }
+        };
+        for object in &mut objects {
+            visit_containers(object, &adapt);
+            sampan_manifests::visit_image_volumes(object, &mut pin_volume);
+        }
         objects.sort_by_key(|object| sampan_manifests::rank(text(object, "/kind")));
         let (hooks, objects) = objects.into_iter().partition(|object| Hook::of(object).is_some());
         let (pinned, bindings) = (pinned.clone(), Bindings::new());
@@ -320,6 +362,7 @@ impl Package {
             objects,
             hooks,
             images,
+            volumes,
             pinned,
             code,
             undefined,
@@ -338,6 +381,16 @@ impl Rendering {
             .into_iter()
             .flat_map(|objects| images_for(objects, &self.bindings, node, runs))
             .collect()
+    }
+
+    /// The bundle's volumes that those pods mount.
+    pub(crate) fn volumes_for(&self, node: &Value, runs: &dyn Fn(&str) -> bool) -> Vec<Volume> {
+        let specs =
+            [&self.objects, &self.hooks].map(|objects| specs_for(objects, &self.bindings, node, runs));
+        let mounted = || specs.iter().flatten().flat_map(|spec| items(spec, "/volumes"));
+        let is_mounted =
+            |volume: &&Volume| mounted().any(|one| text(one, "/image/reference") == volume.pinned);
+        self.volumes.iter().filter(is_mounted).cloned().collect()
     }
 
     /// Whether a node is central, or at a site that gets any of the objects or their pods.

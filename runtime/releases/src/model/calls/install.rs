@@ -6,7 +6,7 @@ use sampan_images::Digest;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::package::{CodeFile, Image, Rendering};
+use crate::model::package::{CodeFile, Image, Rendering, Volume};
 use crate::model::workloads::has_linux;
 
 /// The name of the call.
@@ -29,6 +29,9 @@ pub(crate) struct Order {
     pub(crate) task: Task,
     /// The bundle's images that the node needs.
     pub(crate) images: Vec<Image>,
+    /// The same for volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) volumes: Vec<Volume>,
     /// The plain names of the images that workloads call by their pinned names.
     pub(crate) pinned: BTreeSet<String>,
     /// The names of the other images that it needs: built-in ones, and those that a variable names.
@@ -64,7 +67,16 @@ impl Order {
             has_module(&images, code) || !(others.is_empty() || has_module(&rendering.images, code))
         };
         let code = rendering.code.iter().filter(is_needed).cloned().collect();
-        Self { release: release.to_owned(), task, images, pinned: rendering.pinned.clone(), others, code }
+        let volumes = rendering.volumes_for(node, &runs);
+        Self {
+            release: release.to_owned(),
+            task,
+            images,
+            volumes,
+            pinned: rendering.pinned.clone(),
+            others,
+            code,
+        }
     }
 
     /// Whether none of the release's pods can run on the node.
@@ -75,6 +87,7 @@ impl Order {
     /// Whether the node may need the file with this digest.
     pub(crate) fn has_file(&self, digest: &Digest) -> bool {
         self.images.iter().any(|image| image.has_file(digest))
+            || self.volumes.iter().any(|volume| volume.archive == *digest)
             || self.code.iter().any(|code| code.file == *digest)
     }
 }

@@ -1,10 +1,13 @@
 //! Fulfils an order. A file comes from this machine's store of bundles if that has it, else from a server.
 
 use std::collections::{BTreeSet, HashMap};
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sampan_cri::{ImageError, ImageInfo, ImageService as _, Progress};
+use sampan_engine::ImageStore;
 use sampan_engine::artifact::{ArtifactError, Target, has_own_code};
 use sampan_images::single_flight::Stage;
 use sampan_images::{
@@ -20,7 +23,7 @@ use crate::model::package::{Content, Image, unpin, users};
 /// The handler of the Linux runtime's images.
 const LINUX: &str = "oci";
 
-fn image_outcome(error: ImageError) -> Outcome {
+pub(super) fn image_outcome(error: ImageError) -> Outcome {
     match error {
         ImageError::Unsupported { .. } | ImageError::InvalidName { .. } => Outcome::Failed(error.to_string()),
         _ => Outcome::Working(error.to_string()),
@@ -33,7 +36,7 @@ fn file_size(path: &Path) -> u64 {
 }
 
 /// Runs work on the node's images on a thread that may block.
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, LibraryError> + Send + 'static,
 ) -> Result<T, Outcome> {
     let result = machine::blocking(work).await.map_err(|error| Outcome::Working(error.to_string()))?;
@@ -43,7 +46,7 @@ async fn blocking<T: Send + 'static>(
 impl Installer {
     /// The directory of the files that were downloaded for a release. Those of Linux images stay, so that the next
     /// release needs only its new layers.
-    fn downloads(&self, order: &Order) -> PathBuf {
+    pub(super) fn downloads(&self, order: &Order) -> PathBuf {
         self.data_dir.join("runtime/releases/files").join(&order.release)
     }
 
@@ -56,6 +59,7 @@ impl Installer {
         for image in &order.images {
             Box::pin(self.store(order, image, &image.pinned, stage)).await?;
         }
+        Box::pin(self.store_volumes(order, stage)).await?;
         // A pod that waits for a plain name must find the code with it.
         Box::pin(self.adopt_code(order, stage)).await?;
         let mut taken = Vec::new();
@@ -70,7 +74,10 @@ impl Installer {
         match &order.task {
             Task::Stage => self.compile(order, stage).await?,
             Task::Tag => {}
-            Task::Settle { keep } => self.remove_unneeded(order, keep).await?,
+            Task::Settle { keep } => {
+                self.remove_unneeded(order, keep).await?;
+                self.remove_unneeded_volumes(order, keep).await?;
+            }
         }
         if !new.is_empty()
             && let Err(full) = room::check(&self.data_dir, &self.eviction, 0)
@@ -124,7 +131,7 @@ impl Installer {
     }
 
     /// The path of the file with this digest, after downloading it if the machine lacks it.
-    async fn file(
+    pub(super) async fn file(
         &self,
         order: &Order,
         digest: &Digest,
@@ -250,7 +257,9 @@ impl Installer {
                 Ok(std::fs::File::open(checked).and_then(|mut file| Digest::of_reader(&mut file)).ok())
             };
             let adopted = match blocking(found).await? {
-                Some((digest, _)) if digest == expected => self.wasm.adopt_code(&code.module, &file).await,
+                Some((digest, _)) if digest == expected => {
+                    adopt_code(&self.wasm, &code.module, &file, code.is_compressed).await
+                }
                 _ => Err(ArtifactError::Incompatible("its file is damaged".to_owned())),
             };
             if adopted.is_err() {
@@ -296,15 +305,29 @@ impl Installer {
             order.images.iter().map(|image| &image.pinned).chain(&order.others).collect();
         for name in names {
             if let Some(held) = self.wasm.status(name).await.map_err(image_outcome)? {
-                self.wasm.prepare(&held.id).await.map_err(|error| match error {
-                    ImageError::Unsupported { why, .. } => {
-                        Outcome::Failed(format!("image {name} cannot run: {why}"))
-                    }
-                    error => image_outcome(error),
-                })?;
+                self.prepare(name, &held.id).await?;
             }
         }
         Ok(())
+    }
+
+    async fn prepare(&self, name: &str, id: &str) -> Result<(), Outcome> {
+        match self.wasm.load(id).await {
+            Ok(_) => Ok(()),
+            Err(ArtifactError::OutOfMemory { needed, spare }) if ArtifactError::is_beyond_machine(needed) => {
+                Err(Outcome::Failed(format!(
+                    "this device cannot compile image {name}, which takes about {} MiB, and it can spare {} MiB; make the bundle \
+                     with compiled code, by `devices` in sampan.yaml or by --compile-for, and with sampan {}",
+                    needed >> 20,
+                    spare >> 20,
+                    env!("CARGO_PKG_VERSION")
+                )))
+            }
+            Err(error @ ArtifactError::Refused(_)) => {
+                Err(Outcome::Failed(format!("image {name} cannot run: {}", chain(&error))))
+            }
+            Err(error) => Err(Outcome::Working(format!("image {name}: {}", chain(&error)))),
+        }
     }
 
     async fn remove_unneeded(&self, order: &Order, keep: &BTreeSet<String>) -> Result<(), Outcome> {
@@ -321,6 +344,31 @@ impl Installer {
         }
         Ok(())
     }
+}
+
+/// Copies a bundle's file of compiled code into a node's cache.
+///
+/// # Errors
+/// Those of [`ImageStore::adopt_code`].
+pub async fn adopt_code(
+    store: &ImageStore,
+    module: &Digest,
+    file: &Path,
+    is_compressed: bool,
+) -> Result<(), ArtifactError> {
+    if !is_compressed {
+        return store.adopt_code(module, file).await;
+    }
+    let (compressed, directory) = (file.to_owned(), sampan_util::file::parent(file).to_owned());
+    let decompress = move || {
+        let mut code = tempfile::NamedTempFile::new_in(directory)?;
+        io::copy(&mut sampan_bundle::decompress(File::open(compressed)?)?, &mut code)?;
+        Ok(code)
+    };
+    let code = machine::blocking(decompress).await.map_err(io::Error::other).flatten();
+    let failed =
+        |error| ArtifactError::Cache { operation: "unpacking the bundle's code", source: Arc::new(error) };
+    store.adopt_code(module, code.map_err(failed)?.path()).await
 }
 
 /// Whether an order gives an image its plain name, which `holder` has on the node.
@@ -383,6 +431,7 @@ mod tests {
                 release: "shop".into(),
                 task,
                 images: Vec::new(),
+                volumes: Vec::new(),
                 pinned: is_pinned.then(|| image.name.clone()).into_iter().collect(),
                 others: Vec::new(),
                 code: Vec::new(),

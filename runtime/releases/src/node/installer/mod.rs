@@ -5,6 +5,7 @@
 
 mod images;
 mod room;
+mod volumes;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::model::calls::install::{INSTALL, Order, Outcome};
+pub use images::adopt_code;
 
 /// How long a call waits for its order before it reports the progress.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
