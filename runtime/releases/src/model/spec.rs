@@ -68,6 +68,9 @@ pub(crate) enum UndefinedVariables {
     Empty,
 }
 
+/// The Secret in `kube-system` with the device's own values, which every Release without sites has as variables.
+pub const DEVICE_SETTINGS: &str = "device-settings";
+
 /// A reference to a Secret or a ConfigMap.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -99,6 +102,14 @@ impl std::fmt::Display for ObjectRef {
 }
 
 impl Spec {
+    /// The objects with variables. Later ones win.
+    pub(crate) fn variable_sources(&self) -> Vec<ObjectRef> {
+        let named = self.post_build.iter().flat_map(|post_build| &post_build.substitute_from).cloned();
+        let device = ObjectRef { name: DEVICE_SETTINGS.to_owned(), optional: true, ..ObjectRef::default() };
+        // The settings are those of this cluster's own device, and sites must not get its secrets.
+        self.site_selector.is_none().then_some(device).into_iter().chain(named).collect()
+    }
+
     pub(crate) fn interval(&self) -> Duration {
         duration(self.interval, 600).max(Duration::from_secs(1))
     }
@@ -127,6 +138,12 @@ impl Spec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sites_do_not_get_the_settings_of_the_servers_device() {
+        let for_sites = Spec { site_selector: Some(serde_json::json!({})), ..Spec::default() };
+        assert_eq!([Spec::default(), for_sites].map(|spec| spec.variable_sources().len()), [1, 0]);
+    }
 
     #[test]
     fn durations_are_read_as_go_reads_them_and_an_invalid_part_is_an_error() {

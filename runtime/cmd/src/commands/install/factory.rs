@@ -72,10 +72,13 @@ pub(crate) fn reset(args: &FactoryResetArgs) -> Result<ExitCode, CommandError> {
             storage_dir.display()
         )));
     }
-    // Without its bundle, the machine would not start again.
+    // Without its bundle or its settings, the machine would not start again.
     if let Some((service, file)) = service.as_ref().and_then(|it| Some((it, it.path("factory-bundle")?))) {
         verify(&FactoryBundle { file, key: key_of(service) })
             .with_context(|| "nothing was deleted".to_owned())?;
+    }
+    if let Some(file) = service.as_ref().and_then(|service| service.path("device-settings")) {
+        sampan_bundle::read_variables(&file).with_context(|| "nothing was deleted".to_owned())?;
     }
     // A service that is stuck in its start, or restarts again and again, is stopped too.
     let installed = service.filter(|service| service.definition.is_some()).map(|_| Machine::new(None));
