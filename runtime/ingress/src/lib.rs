@@ -63,6 +63,7 @@ pub use backend_tls::BackendTls;
 pub use counts::Counts;
 pub use default_certificate::DefaultCertificate;
 pub use limits::Limits;
+pub use routes::ACME_THUMBPRINT;
 pub use routes::{Backend, Route, Routes};
 pub use settings::{BackendProtocol, Redirect, Settings};
 
@@ -147,6 +148,8 @@ struct Inner {
     /// The port for HTTPS, once it is open.
     tls_port: AtomicU16,
     stopping: CancellationToken,
+    /// Ends the connections that outlast the stop. They run on threads that they would keep alive.
+    stopped: CancellationToken,
     /// The tasks of clients' connections.
     connections: TaskTracker,
     /// The connections of clients; during a request they count against its service.
@@ -207,6 +210,7 @@ impl IngressProxy {
             report: Arc::clone(&config.report),
             tls_port: AtomicU16::new(0),
             stopping: CancellationToken::new(),
+            stopped: CancellationToken::new(),
             connections: TaskTracker::new(),
         };
         let changed = Arc::new(Notify::new());
@@ -229,6 +233,7 @@ impl IngressProxy {
 
     /// Serves until `shutdown`; requests in progress may then end.
     pub async fn run(mut self, shutdown: CancellationToken) {
+        let _stopped = self.inner.stopped.clone().drop_guard();
         sampan_util::spawn(self.follow_gateways().run(shutdown.clone()));
         // With only some of the ingresses, an open rule could get the requests of a restricted one.
         shutdown

@@ -14,7 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::Inner;
 use super::memory::Admitted;
 use super::serve::Kind;
-use sampan_network::proxy::{UNPRIVILEGED, listen};
+use sampan_network::proxy::{UNPRIVILEGED, listen, require_responses};
 
 /// The pause after a connection could not be accepted, for example because all descriptors are in use.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -78,6 +78,7 @@ fn open(by: &Arc<Inner>, (listen_address, kind): (SocketAddr, Kind), told: bool)
     };
     let thread = by.dialer.proxy.threads().first();
     let listening = opened.and_then(|listener| {
+        require_responses(&listener)?;
         let _entered = thread.enter();
         let port = listener.local_addr()?.port();
         Ok((TcpListener::from_std(listener)?, port))
@@ -131,6 +132,7 @@ async fn accept(by: &Arc<Inner>, listener: &TcpListener, kind: Kind) {
             let (connection, thread) = (connection.into_std()?, by.dialer.thread_for_client());
             let _entered = thread.enter();
             let serving = Arc::clone(by).serve(TcpStream::from_std(connection)?, client, kind, admitted);
+            let serving = by.stopped.clone().run_until_cancelled_owned(serving).map(drop);
             thread.spawn(by.connections.track_future(serving).boxed());
             Ok(())
         });

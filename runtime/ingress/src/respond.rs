@@ -41,6 +41,9 @@ impl Inner {
         let written = headers::host(&parts).unwrap_or_default().to_owned();
         let host = headers::normalize_host(&written);
         let routes = Arc::clone(&self.certificates.routes.read());
+        if let Some(proof) = routes.acme_response(&host, parts.uri.path()) {
+            return text(StatusCode::OK, proof);
+        }
         let selected = routes.select(&mut parts, &host, client.tls);
         let (selected, owner, is_logged) = match selected {
             Some(selected @ Selected::Ingress(route)) => (selected, &route.ingress, route.settings.logged),
@@ -279,7 +282,10 @@ fn upgrade(
 }
 
 fn status(code: StatusCode) -> Response<Download> {
-    let text = format!("{} {}\n", code.as_u16(), code.canonical_reason().unwrap_or_default());
+    text(code, format!("{} {}\n", code.as_u16(), code.canonical_reason().unwrap_or_default()))
+}
+
+fn text(code: StatusCode, text: String) -> Response<Download> {
     let mut response = Response::new(Download::Text(Some(Bytes::from(text))));
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));

@@ -156,6 +156,8 @@ pub struct Routes {
     certificates: HashMap<String, ObjectKey>,
     /// For each host of an ingress's rules, the ingress's first secret: it may cover a host that it does not list.
     unlisted: HashMap<String, ObjectKey>,
+    /// The thumbprints of the ACME accounts that are proving their control of a host at the moment, by host.
+    thumbprints: HashMap<String, String>,
     /// Pairs of a secret and an ingress that names it.
     users: Vec<(ObjectKey, ObjectKey)>,
     /// The certificate for all hosts that have none of their own.
@@ -165,6 +167,9 @@ pub struct Routes {
     /// Errors to report to users: the ingress, and a message.
     pub errors: Vec<(ObjectKey, String)>,
 }
+
+/// While an ingress has this annotation, nodes respond to ACME's HTTP challenges for its hosts with the account of that thumbprint.
+pub const ACME_THUMBPRINT: &str = "sampan.dev/acme-thumbprint";
 
 /// The class that an ingress names.
 fn class(ingress: &Ingress) -> Option<&str> {
@@ -219,11 +224,15 @@ impl Routes {
         let Some(spec) = &ingress.spec else { return };
         let key = ObjectKey::of(ingress);
         let hosts: Vec<String> = spec.rules.iter().flatten().map(table::host_of).collect();
+        let thumbprint = ingress.metadata.annotations.as_ref().and_then(|all| all.get(ACME_THUMBPRINT));
         for tls in spec.tls.iter().flatten() {
             let Some(secret) = tls.secret_name.as_ref().filter(|name| !name.is_empty()) else { continue };
             let secret = ObjectKey::new(key.namespace.clone(), secret.as_str());
             for host in tls.hosts.as_ref().filter(|named| !named.is_empty()).unwrap_or(&hosts) {
                 self.certificates.entry(host.to_ascii_lowercase()).or_insert_with(|| secret.clone());
+                if let Some(thumbprint) = thumbprint {
+                    self.thumbprints.entry(host.to_ascii_lowercase()).or_insert_with(|| thumbprint.clone());
+                }
             }
             for host in &hosts {
                 self.unlisted.entry(host.clone()).or_insert_with(|| secret.clone());
@@ -281,6 +290,14 @@ impl Routes {
             .filter(|(extent, _)| applies(extent))
             .map(|(_, route)| route)
             .collect()
+    }
+
+    /// The response to a request, if that is an HTTP challenge of ACME for a certificate that is being ordered.
+    pub(super) fn acme_response(&self, host: &str, path: &str) -> Option<String> {
+        let token = path.strip_prefix("/.well-known/acme-challenge/")?;
+        let is_token = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        let thumbprint = self.thumbprints.get(host)?;
+        is_token.then(|| format!("{token}.{thumbprint}"))
     }
 
     /// Whether a host is meant to be served over TLS, be it with a self-signed certificate.

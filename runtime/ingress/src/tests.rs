@@ -182,7 +182,6 @@ async fn start_with_tracer(ingresses: &[Value], endpoints: &[SocketAddr], tracer
         memory: Pools::new(budget.clone(), Consumer::Traffic),
         node: "here".into(),
         slices: sampan_network::service::Slices::new("here"),
-        mode: sampan_network::ProxyMode::Userspace,
         pods: "127.42.0.0/16".parse().unwrap(),
         own_pods: "127.42.0.0/24".parse().unwrap(),
         services: ServiceRange::set_up("127.43.0.0/16".parse().unwrap(), &sampan_network::SetUp::Routed),
@@ -230,6 +229,7 @@ async fn start_with_tracer(ingresses: &[Value], endpoints: &[SocketAddr], tracer
         report: Arc::new(|_, _, _| {}),
         tls_port: AtomicU16::new(https.1.port()),
         stopping: CancellationToken::new(),
+        stopped: CancellationToken::new(),
         connections: TaskTracker::new(),
     });
     for (listener, kind) in [(http.0, Kind::Plain), (https.0, Kind::Tls)] {
@@ -504,6 +504,7 @@ async fn a_port_in_use_is_reported_and_opened_once_it_is_free() {
         report: Arc::new(move |_, reason, _| heard.lock().push(reason.to_owned())),
         tls_port: AtomicU16::new(0),
         stopping: CancellationToken::new(),
+        stopped: CancellationToken::new(),
         connections: TaskTracker::new(),
     });
     let own = BTreeSet::from([taken.1.ip()]);
