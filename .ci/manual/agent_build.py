@@ -13,12 +13,12 @@ from lab import SWITCH, Lab, Machine
 from stories import CLONE, server, token
 
 REFUSED = {
-    "server": "without-control-plane",
-    "install server --root /mnt": "without-control-plane",
-    "snapshot status backup": "without-control-plane",
-    "dev": "without-development",
-    "new project": "without-development",
-    "cluster list": "without-development",
+    "server": "server",
+    "install server --root /mnt": "server",
+    "snapshot status backup": "server",
+    "dev": "development",
+    "new project": "development",
+    "cluster list": "development",
 }
 NO_COMPILERS = "--cfg sampan_without_compilers"
 # The program has the code of the first image. The server must compile the second.

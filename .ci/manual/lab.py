@@ -10,6 +10,7 @@ import shlex
 import signal
 import subprocess
 import uuid
+from functools import partial
 from pathlib import Path
 
 from harness import Cluster, Failure, attempt, passed, run, until
@@ -22,6 +23,12 @@ PATIENCE = 1800
 NODE = re.compile(r"sampan (dev|server|agent)\b(?!.*--detach)")
 # These change nothing, so they are repeated until they print what the page shows.
 READS = re.compile(r"(sudo )?(curl|influx|mosquitto_rr|(kubectl|sampan) (get|describe|logs|health|\w+ (ls|list|pending)))\b")
+
+
+def remove_cgroup(cgroup: Path) -> bool:
+    """Raises OSError while the cgroup has a process."""
+    cgroup.rmdir()
+    return True
 
 
 class Machine:
@@ -105,6 +112,16 @@ class Machine:
         found = until(command, look, PATIENCE, pause=1)
         return found[found.lastindex or 0]
 
+    def limit_memory(self, size: str) -> None:
+        """Limits the machine's service. Its commands stay outside, because they write to directories that are memory here."""
+        own = re.search(r":memory:(.*)", Path("/proc/self/cgroup").read_text())
+        parent, limit = (f"memory{own[1]}", "memory.limit_in_bytes") if own else ("", "memory.max")
+        cgroup = Path("/sys/fs/cgroup", parent, f"{self.lab.work.name}-{self.name}")
+        cgroup.mkdir()
+        self.lab.cgroups.append(cgroup)
+        (cgroup / limit).write_text(size)
+        self.run(f"export SERVICE_CGROUP={cgroup}")
+
     def plug(self, state: str) -> None:
         """Sets the machine's cable `up` or `down`."""
         run("ip", "link", "set", f"port{self.number}", state)
@@ -116,6 +133,7 @@ class Lab(Cluster):
     def __init__(self, title: str, sampan: str) -> None:
         super().__init__(title, sampan)
         self.machines: dict[str, Machine] = {}
+        self.cgroups: list[Path] = []
         # The pages' commands use their defaults.
         for name in [name for name in os.environ if name.startswith(("SAMPAN_", "XDG_", "KUBECONFIG"))]:
             del os.environ[name]
@@ -141,6 +159,8 @@ class Lab(Cluster):
                 attempt("kill", "-KILL", entry.name)
         for process in self.processes.values():
             process.wait()
+        for cgroup in self.cgroups:
+            until(f"the removal of {cgroup}", partial(remove_cgroup, cgroup))
 
 
 class Reader:

@@ -289,8 +289,28 @@ def boot_gateway(reader: Reader, site: str) -> Machine:
     return gateway
 
 
+def tutorial_application(lab: Lab) -> None:
+    """A laptop and two devices. The lab has no SSH."""
+    laptop, first, second = (lab.machine(name) for name in ("laptop", "first", "second"))
+    for device in (first, second):
+        device.limit_memory("128M")
+    laptop.run(f"ln -s {CLONE} sampan")
+    reader = Reader(laptop, "tutorial-application")
+    reader.values |= {"scp ": "cp ", " first:": f" {first.home}"}
+    reader.read_through("sampan dev --watch")
+    reader.values |= {"BROKER": laptop.address, "INGRESS": laptop.address}
+    reader.read_through("/api/readings")
+    reader.interrupt(reader.running)
+    reader.read_through("snapshot passphrase")
+    first.plug("down")
+    shutil.copy(first.root / "mnt/cold-store.snap", second.root / "mnt")
+    shutil.copy(first.home / "passphrase", second.home)
+    reader.finish()
+
+
 STORIES: dict[str, Callable[[Lab], None]] = {
     "tutorial": tutorial,
+    "tutorial-application": tutorial_application,
     "tutorial-fleet": tutorial_fleet,
     "meter-to-database": meter_to_database,
     "messages": messages,

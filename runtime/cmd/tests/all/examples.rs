@@ -4,12 +4,11 @@ use std::time::{Duration, Instant};
 
 use futures::AsyncReadExt as _;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
 use kube::api::{
-    Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, LogParams, ObjectMeta,
-    Patch, PatchParams, PostParams,
+    Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, LogParams, Patch,
+    PatchParams, PostParams,
 };
 use sampan_linux::testing::Containerd;
 use serde::de::DeserializeOwned;
@@ -70,6 +69,26 @@ async fn hello_with_one_command() {
     assert!(said.contains("deployment.apps/page created"), "{said}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_device_settings_a_workload_follows_its_secrets() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("device.env"), "PASSWORD=007").unwrap();
+    let manifests = "{apiVersion: v1, kind: Secret, metadata: {name: a}, stringData: {GREETING: '${PASSWORD}'}}\n---\n\
+        {apiVersion: apps/v1, kind: Deployment, metadata: {name: a}, spec: {selector: {matchLabels: {a: b}}, template: \
+        {metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: sampan/hello-http, envFrom: [{secretRef: {name: a}}]}]}}}}";
+    std::fs::write(folder.path().join("app.yaml"), manifests).unwrap();
+    let mut cluster = Cluster::start_with(&[folder.path().to_str().unwrap()]).await;
+    cluster.said("Everything runs.").await;
+    let secrets: Api<Secret> = Api::default_namespaced(cluster.client().await);
+    assert_eq!(secrets.get("a").await.unwrap().data.unwrap()["GREETING"].0, b"007");
+    cluster.stop();
+    std::fs::write(folder.path().join("device.env"), "PASSWORD=008").unwrap();
+    cluster.resume().await;
+    let deployments: Api<Deployment> = Api::default_namespaced(cluster.client().await);
+    let is_second = |deployment: &Deployment| deployment.metadata.generation > Some(1);
+    eventually(&cluster, "a rollout", async || deployments.get("a").await.ok().filter(is_second)).await;
+}
+
 /// Starts `sampan dev examples/NAME`.
 async fn example(name: &str, flags: &[&str]) -> Cluster {
     example_as(Privileges::usual(), name, flags).await
@@ -109,40 +128,6 @@ async fn shop() {
     cluster.stop();
     cluster.resume().await;
     answers(&cluster, Request::get(&url("/api/orders")), "lantern").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn prune() {
-    let cluster = example("prune", &[]).await;
-    let cron: Api<CronJob> = Api::default_namespaced(cluster.client().await);
-    let jobs: Api<Job> = Api::default_namespaced(cluster.client().await);
-    let template = cron.get("prune").await.unwrap().spec.unwrap().job_template.spec;
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    // The first jobs may find too few files to delete any.
-    for number in 0.. {
-        let name = format!("now-{number}");
-        let job = Job {
-            metadata: ObjectMeta { name: Some(name.clone()), ..ObjectMeta::default() },
-            spec: template.clone(),
-            status: None,
-        };
-        jobs.create(&PostParams::default(), &job).await.unwrap();
-        let by_job = ListParams::default().labels(&format!("job-name={name}"));
-        let log = loop {
-            let pods = cluster.pods().await;
-            if let Some(pod) = pods.list(&by_job).await.unwrap().items.first()
-                && crate::cluster::phase_of(pod) == "Succeeded"
-            {
-                break pods.logs(pod.metadata.name.as_deref().unwrap(), &LogParams::default()).await.unwrap();
-            }
-            assert!(Instant::now() < deadline, "{name} does not end: {}", cluster.errors());
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        };
-        assert!(log.contains("files deleted"), "{log}");
-        if !log.starts_with("0 ") {
-            return;
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -406,13 +391,14 @@ fn every_example_has_a_test() {
             // Its test is .ci/usage/appliance-scenario.
             "appliance",
             "blue-green",
+            // Its test is `.ci/manual/run SAMPAN tutorial-application`.
+            "cold-store",
             "fleet",
             "gateway",
             "hello",
             "meter",
             "opcua",
             "operator",
-            "prune",
             "shop",
             "shop-database"
         ],
