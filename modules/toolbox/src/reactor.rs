@@ -86,6 +86,13 @@ pub async fn pause() {
     Wait { event: None, happened: Rc::default(), registered: false }.await;
 }
 
+/// After Ctrl-C, lets the shell abandon the calling command, which may never have to wait.
+pub async fn heed_interrupt() {
+    while sys::is_interrupted() {
+        pause().await;
+    }
+}
+
 /// Starts a task. Dropping the handle cancels it.
 ///
 /// # Errors

@@ -211,6 +211,11 @@ impl Stream {
         bytes
     }
 
+    /// Forgets what has been read ahead.
+    pub fn discard(&self) {
+        self.take(usize::MAX);
+    }
+
     /// Returns bytes that were read last and not needed.
     pub fn give_back(&self, bytes: &[u8]) {
         let rest = self.take(usize::MAX);
@@ -230,6 +235,7 @@ impl Stream {
     /// # Errors
     /// Those of the device; `BrokenPipe` when the reading end is closed.
     pub async fn write(&self, mut bytes: &[u8]) -> io::Result<()> {
+        reactor::heed_interrupt().await;
         match &self.0.device {
             Device::Null => Ok(()),
             Device::Input(_) | Device::Reader(_) => Err(io::Error::other("not open for writing")),

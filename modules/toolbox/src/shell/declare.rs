@@ -1,6 +1,6 @@
 //! Builtins that change variables, arguments and options.
 
-use super::variables::is_name;
+use super::variables::{Owner, is_name};
 use super::{Flow, Shell};
 
 impl Shell {
@@ -39,7 +39,7 @@ impl Shell {
             if !is_name(name) {
                 return Err(format!("{argument}: bad variable name"));
             }
-            if local && self.variables.localise(name) && value.is_none() {
+            if local && self.variables.localise(name, Owner::Function) && value.is_none() {
                 // A local variable without a value is empty.
                 self.variables.set(name, "")?;
             }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::ast::{Command, Part, Redirection, Simple, Word};
-use super::variables::is_name;
+use super::variables::{Owner, is_name};
 use super::{Flow, Interrupt, MAX_CALL_DEPTH, Shell, builtins};
 use crate::process::Process;
 use crate::programs;
@@ -13,6 +13,7 @@ const DECLARING: [&str; 6] = ["export", "readonly", "local", "declare", "typeset
 
 impl Shell {
     pub(super) async fn simple(&mut self, simple: &Simple) -> Flow {
+        crate::reactor::heed_interrupt().await;
         self.line = simple.line;
         let Simple { assignments, words, redirections, .. } = simple;
         let before = self.status;
@@ -24,10 +25,10 @@ impl Shell {
         if self.options.trace {
             self.trace(&expanded).await;
         }
-        let mut saved = Vec::new();
+        let depth = self.variables.enter(Owner::Command);
         for (name, word) in assignments {
             let value = self.text(word).await?;
-            saved.push((name.clone(), self.variables.saved(name)));
+            self.variables.localise(name, Owner::Command);
             self.assign(name, value).await?;
             self.variables.export(name, true);
         }
@@ -46,9 +47,7 @@ impl Shell {
             self.descriptors = descriptors;
             flow
         };
-        for (name, before) in saved.into_iter().rev() {
-            self.variables.restore(name, before);
-        }
+        self.variables.leave(depth);
         flow
     }
 
@@ -135,9 +134,9 @@ impl Shell {
         let before = std::mem::replace(&mut self.arguments, arguments.to_vec());
         let loops = std::mem::take(&mut self.loops);
         self.calls += 1;
-        self.variables.enter();
+        let depth = self.variables.enter(Owner::Function);
         let flow = self.command(function).await;
-        self.variables.leave();
+        self.variables.leave(depth);
         self.calls -= 1;
         self.loops = loops;
         self.arguments = before;

@@ -1,20 +1,48 @@
 //! The program `sh`: its options, and the source of its commands.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::rc::Rc;
+
+use futures_util::future::{Either, select};
 
 use super::options::Options;
 use super::parser::Parser;
 use super::traps::Traps;
 use super::variables::Variables;
 use super::{Interrupt, Shell};
+use crate::descriptors::Descriptors;
 use crate::process::{Failure, NOT_FOUND, Outcome, Process, describe};
-use crate::sys;
+use crate::{reactor, sys};
 
 /// The source of the commands.
 enum Script {
     Text(String),
     Input,
+}
+
+/// The status of a command that Ctrl-C has ended.
+const INTERRUPTED: i32 = 130;
+
+/// What commands change only while they run. One that is abandoned cannot change it back.
+struct Surroundings {
+    descriptors: Descriptors,
+    arguments: Vec<String>,
+}
+
+impl Surroundings {
+    fn of(shell: &Shell) -> Self {
+        Self { descriptors: shell.descriptors.clone(), arguments: shell.arguments.clone() }
+    }
+
+    fn restore(&self, shell: &mut Shell) {
+        shell.descriptors = self.descriptors.clone();
+        shell.arguments.clone_from(&self.arguments);
+        shell.variables.leave(0);
+        shell.tolerant = 0;
+        shell.loops = 0;
+        shell.calls = 0;
+    }
 }
 
 /// `sh [options] [-c text | file] [arguments]`
@@ -126,12 +154,33 @@ impl Shell {
         Ok(Script::Input)
     }
 
-    /// Reads commands from the input, line by line, so that the commands can read the lines after them.
+    /// Runs the commands of the input. At a terminal, Ctrl-C abandons those of the present line.
     async fn read_commands(&mut self) {
+        let mut at_prompt = Surroundings::of(self);
+        if !self.interactive {
+            return self.read_lines(&mut at_prompt).await;
+        }
+        loop {
+            let interrupt = pin!(reactor::wait(sys::interrupt_event()));
+            if let Either::Right(_) = select(interrupt, pin!(self.read_lines(&mut at_prompt))).await {
+                return;
+            }
+            at_prompt.restore(self);
+            // As at a terminal, lines that were typed or pasted ahead do not run.
+            self.descriptors.get(0).discard();
+            self.status = INTERRUPTED;
+        }
+    }
+
+    /// Reads commands line by line, so that the commands can read the lines after them.
+    async fn read_lines(&mut self, at_prompt: &mut Surroundings) {
         let input = self.descriptors.get(0);
         let mut text = String::new();
         let mut line = 1;
         loop {
+            if self.interactive {
+                *at_prompt = Surroundings::of(self);
+            }
             self.prompt(if text.is_empty() { "PS1" } else { "PS2" }).await;
             let Ok(Some(more)) = input.line(b'\n').await else { break };
             text.push_str(&String::from_utf8_lossy(&more));
@@ -155,6 +204,8 @@ impl Shell {
             if matches!(flow, Err(Interrupt::Exit)) && (self.leaves || !self.interactive) {
                 return;
             }
+            // An error may have left the assignments of a command.
+            self.variables.leave(0);
             if !incomplete {
                 line = parser.line();
                 text.clear();

@@ -16,12 +16,27 @@ pub struct Variable {
     pub read_only: bool,
 }
 
+/// What has variables of its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    /// A function, by `local`.
+    Function,
+    /// A command, by the assignments before its name.
+    Command,
+}
+
+#[derive(Clone)]
+struct Scope {
+    owner: Owner,
+    /// The previous states of its variables.
+    saved: Vec<(String, Option<Variable>)>,
+}
+
 /// All variables.
 #[derive(Clone, Default)]
 pub struct Variables {
     all: HashMap<String, Variable>,
-    /// The local variables of functions, with the previous values.
-    scopes: Vec<Vec<(String, Option<Variable>)>>,
+    scopes: Vec<Scope>,
     /// The cached environment, until an exported variable changes.
     environment: RefCell<Option<Environment>>,
 }
@@ -101,36 +116,29 @@ impl Variables {
         self.all.iter().map(|(name, variable)| (name.as_str(), variable)).collect()
     }
 
-    /// A function begins: from now on variables can be local.
-    pub fn enter(&mut self) {
-        self.scopes.push(Vec::new());
+    /// Begins a scope; returns the depth before it.
+    pub fn enter(&mut self, owner: Owner) -> usize {
+        self.scopes.push(Scope { owner, saved: Vec::new() });
+        self.scopes.len() - 1
     }
 
-    /// A function ends, and its local variables with it.
-    pub fn leave(&mut self) {
-        for (name, before) in self.scopes.pop().unwrap_or_default().into_iter().rev() {
-            self.restore(name, before);
-        }
-    }
-
-    /// Makes a variable local to the current function. Returns `false` if there is none.
-    pub fn localise(&mut self, name: &str) -> bool {
-        let before = self.all.get(name).cloned();
-        match self.scopes.last_mut() {
-            Some(scope) => {
-                scope.push((name.to_owned(), before));
-                true
+    /// Ends the scopes beyond a depth, and their variables with them.
+    pub fn leave(&mut self, depth: usize) {
+        for scope in self.scopes.split_off(depth).into_iter().rev() {
+            for (name, before) in scope.saved.into_iter().rev() {
+                self.restore(name, before);
             }
-            None => false,
         }
     }
 
-    /// The state of a variable for [`Variables::restore`].
-    pub fn saved(&self, name: &str) -> Option<Variable> {
-        self.all.get(name).cloned()
+    /// Makes a variable local to the current function or command. Returns `false` if there is none.
+    pub fn localise(&mut self, name: &str, owner: Owner) -> bool {
+        let before = self.all.get(name).cloned();
+        let scope = self.scopes.iter_mut().rfind(|scope| scope.owner == owner);
+        scope.map(|scope| scope.saved.push((name.to_owned(), before))).is_some()
     }
 
-    pub fn restore(&mut self, name: String, before: Option<Variable>) {
+    fn restore(&mut self, name: String, before: Option<Variable>) {
         self.environment.take();
         match before {
             Some(variable) => drop(self.all.insert(name, variable)),

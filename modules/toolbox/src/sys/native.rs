@@ -31,6 +31,16 @@ pub fn stop_event() -> Event {
     Event::Never
 }
 
+/// The next Ctrl-C.
+pub fn interrupt_event() -> Event {
+    Event::Never
+}
+
+/// Whether that event has occurred.
+pub fn is_interrupted() -> bool {
+    false
+}
+
 /// Which of the events have occurred; with `wait`, waits for at least one.
 pub fn poll(events: &[&Event], wait: bool) -> Vec<bool> {
     let now = Instant::now();

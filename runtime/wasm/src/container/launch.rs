@@ -15,11 +15,14 @@ use super::state_directory::{self, StateKind};
 use super::variables::{self, Environment};
 use crate::account::FileThreads;
 use crate::fs::{Handle, Tree, inside};
+use crate::stdio::Interrupts;
 
 /// Arguments, environment and files of a container.
 pub(crate) struct Launch {
     /// The number of the program in its container.
     pub number: u32,
+    /// Ctrl-C at its terminal.
+    pub interrupts: Arc<Interrupts>,
     arguments: Vec<String>,
     environment: Environment,
     /// The part of it that fits into a component, from the first call for that on.
@@ -73,6 +76,7 @@ impl Launch {
         environment.extend(state_directory::variables(&environment, &config.mounts));
         Self {
             number: MAIN,
+            interrupts: Arc::default(),
             arguments: arguments(config, image),
             environment: environment.into(),
             working_dir,
@@ -92,6 +96,7 @@ impl Launch {
         environment.extend(variables);
         Self {
             number: self.number,
+            interrupts: Arc::default(),
             arguments,
             environment: environment.into(),
             working_dir: self.working_dir.clone(),

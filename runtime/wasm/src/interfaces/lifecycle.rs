@@ -31,14 +31,20 @@ pub(super) mod bindings {
     });
 }
 
-/// The guest's pollable: ready when the container is asked to end.
-struct ShutdownPollable(CancellationToken);
+/// A guest's pollable that is ready once its token is cancelled.
+struct Cancellation(CancellationToken);
 
 #[async_trait::async_trait]
-impl Pollable for ShutdownPollable {
+impl Pollable for Cancellation {
     async fn ready(&mut self) {
         self.0.cancelled().await;
     }
+}
+
+/// Gives a guest a pollable that is ready once a token is cancelled.
+pub(super) fn pollable(guest: &mut Guest, token: CancellationToken) -> Result<Resource<DynPollable>> {
+    let resource = guest.table().push(Cancellation(token))?;
+    subscribe(guest.table(), resource)
 }
 
 impl shutdown::Host for Guest {
@@ -52,9 +58,8 @@ impl shutdown::Host for Guest {
     }
 
     async fn subscribe(&mut self) -> Result<Resource<DynPollable>> {
-        let requested = ShutdownPollable(self.container().stop.clone());
-        let resource = self.table().push(requested)?;
-        subscribe(self.table(), resource)
+        let stop = self.container().stop.clone();
+        pollable(self, stop)
     }
 }
 

@@ -1,13 +1,16 @@
 //! `sampan:toolbox/container` (`modules/toolbox/wit`): what the toolbox's programs would ask a kernel. It shows and
-//! affects only the guest's own container.
+//! affects only the guest's own container. `sampan:toolbox-terminal/interrupts` gives the toolbox's shell Ctrl-C.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use wasmtime::Result;
+use wasmtime::component::Resource;
+use wasmtime_wasi::p2::DynPollable;
 
 use self::bindings::sampan::toolbox::container::{self, Facts, Mount, Tls};
+use self::bindings::sampan::toolbox_terminal::interrupts;
 use super::wit_error;
 use crate::container::Container;
 use crate::container::commands::MAIN;
@@ -20,9 +23,15 @@ use crate::outgoing::tls::Settings;
 #[allow(unreachable_pub, dead_code, reason = "generated code")]
 pub(super) mod bindings {
     wasmtime::component::bindgen!({
-        path: "../../modules/toolbox/wit",
-        interfaces: "import sampan:toolbox/container;",
+        path: ["../../modules/toolbox/wit", "../../modules/toolbox/terminal.wit"],
+        interfaces: "
+            import sampan:toolbox/container;
+            import sampan:toolbox-terminal/interrupts;
+        ",
         imports: { default: async | trappable },
+        with: {
+            "wasi:io": wasmtime_wasi::p2::bindings::io,
+        },
     });
 }
 
@@ -65,6 +74,17 @@ fn end(container: &Container, number: u32, signal: u8) -> bool {
         _ => return container.commands.end(number, signal),
     }
     true
+}
+
+impl interrupts::Host for Guest {
+    async fn next(&mut self) -> Result<Resource<DynPollable>> {
+        let token = self.launch.interrupts.next();
+        super::lifecycle::pollable(self, token)
+    }
+
+    async fn pending(&mut self) -> Result<bool> {
+        Ok(self.launch.interrupts.is_pending())
+    }
 }
 
 impl container::Host for Guest {

@@ -45,8 +45,14 @@ impl Inner {
             let _once = StdinOnceGuard(&container);
             if container.config.tty {
                 let interactive = is_interactive_shell(&container.config.command);
-                let keyboard =
-                    Keyboard { terminal: &container.terminal, stdin: &container.stdin, interactive };
+                let launch = container.launched();
+                let interrupts = launch.map(|launch| launch.interrupts.clone()).unwrap_or_default();
+                let keyboard = Keyboard {
+                    terminal: &container.terminal,
+                    stdin: &container.stdin,
+                    interrupts: &interrupts,
+                    interactive,
+                };
                 let typed =
                     keyboard.run(input, |shown| container.sessions.push(Source::Stdout, &shown)).await;
                 if typed == InputEnd::Interrupt {

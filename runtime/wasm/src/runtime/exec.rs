@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, TryFutureExt as _};
@@ -25,7 +25,7 @@ use crate::container::{Container, Launch, Termination, profile};
 use crate::guest::program::{LoadError, Program, RunMode};
 use crate::stdio::output::PipeStream;
 use crate::stdio::terminal::{Effect, Terminal};
-use crate::stdio::{Pipe, Stdin, Stdio};
+use crate::stdio::{Interrupts, Pipe, Stdin, Stdio};
 
 /// How many bytes are copied at a time.
 const COPY_BUFFER_BYTES: usize = 32 << 10;
@@ -134,6 +134,7 @@ impl Inner {
             Stdin::closed()
         };
         let interrupt = CancellationToken::new();
+        let interrupts = launch.interrupts.clone();
         let guest = self.spawn(linked, program, launch, input.clone(), outputs, &interrupt)?;
         let carried = async {
             let (guest, (), ()) = tokio::join!(guest, drain(&out, stdout), drain(&err, stderr));
@@ -143,7 +144,8 @@ impl Inner {
             match stdin {
                 Some(stdin) if has_terminal => {
                     let terminal = Mutex::new(Terminal::default());
-                    let keyboard = Keyboard { terminal: &terminal, stdin: &input, interactive };
+                    let keyboard =
+                        Keyboard { terminal: &terminal, stdin: &input, interrupts: &interrupts, interactive };
                     match keyboard.run(stdin, |shown| out.push(shown)).await {
                         InputEnd::Interrupt => interrupt.cancel(),
                         InputEnd::All => input.pipe().end(),
@@ -370,6 +372,8 @@ pub(super) struct Keyboard<'a> {
     pub terminal: &'a Mutex<Terminal>,
     /// The guest's standard input.
     pub stdin: &'a Stdin,
+    /// Where the guest may handle Ctrl-C itself.
+    pub interrupts: &'a Interrupts,
     /// Whether the guest is an interactive shell, which Ctrl-C does not end while it waits for a command.
     pub interactive: bool,
 }
@@ -381,10 +385,14 @@ impl Keyboard<'_> {
         while let Ok(count @ 1..) = input.read(&mut keys).await {
             let effects = self.terminal.lock().handle_input(keys.get(..count).unwrap_or_default());
             for effect in effects {
+                if matches!(effect, Effect::Interrupt) {
+                    self.stdin.discard();
+                }
                 match effect {
                     Effect::Show(shown) => show(shown),
                     Effect::Read(line) => self.stdin.pipe().write(line).await,
                     Effect::End => self.stdin.pipe().push_end(),
+                    Effect::Interrupt if self.interrupts.deliver(Instant::now()) => {}
                     Effect::Interrupt if self.interactive && self.stdin.is_awaited() => {
                         self.stdin.pipe().write(Bytes::from_static(b"\n")).await;
                     }

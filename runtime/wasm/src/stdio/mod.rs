@@ -1,5 +1,6 @@
 //! The standard streams of guests, between them and their container's log, attached sessions and terminal.
 
+mod interrupts;
 pub(crate) mod output;
 mod pipe;
 mod stdin;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 use wasmtime_wasi::cli::{StdinStream, StdoutStream};
 
+pub(crate) use self::interrupts::Interrupts;
 pub(crate) use self::pipe::Pipe;
 pub(crate) use self::stdin::Stdin;
 

@@ -68,6 +68,11 @@ impl Stdin {
         self.reading.now.load(Relaxed) > 0
     }
 
+    /// Drops the input that the guest has not read.
+    pub(crate) fn discard(&self) {
+        while let PipeRead::Bytes(_) = self.pipe.take(usize::MAX) {}
+    }
+
     fn take(&self, most: usize) -> PipeRead {
         if self.end.is_cancelled() { PipeRead::End } else { self.pipe.take(most) }
     }

@@ -24,6 +24,10 @@ thread_local! {
 
 /// Calls `act` with the root directory and the path within it.
 fn within<T>(path: &str, act: impl FnOnce(&Descriptor, &str) -> Result<T, ErrorCode>) -> io::Result<T> {
+    // Work on files never waits, so `rm -r` would otherwise go on to its end after Ctrl-C.
+    if super::is_interrupted() {
+        return Err(io::ErrorKind::Interrupted.into());
+    }
     ROOT.with(|root| act(root.as_ref().ok_or(io::ErrorKind::NotFound)?, below_root(path)).map_err(error))
 }
 

@@ -5,6 +5,7 @@ mod http;
 mod net;
 mod udp;
 
+use std::cell::Cell;
 use std::io;
 use std::time::Duration;
 
@@ -26,14 +27,15 @@ use super::Time;
 #[allow(unsafe_code, missing_docs, clippy::all)]
 mod generated {
     wit_bindgen::generate!({
-        path: "wit",
-        world: "toolbox",
+        path: ["wit", "terminal.wit"],
+        world: "sampan:toolbox-terminal/terminal",
         with: { "wasi:io/poll@0.2.0": wasip2::io::poll },
         generate_all,
     });
 }
 use generated::sampan::lifecycle::shutdown;
 pub use generated::sampan::toolbox::container;
+use generated::sampan::toolbox_terminal::interrupts;
 
 /// An event to wait for.
 pub struct Event(Pollable);
@@ -48,6 +50,22 @@ impl Event {
 /// The stop request.
 pub fn stop_event() -> Event {
     Event(shutdown::subscribe())
+}
+
+thread_local! {
+    /// Whether the program handles Ctrl-C. The others spare themselves the calls that ask for it.
+    static HANDLES_INTERRUPTS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The next Ctrl-C.
+pub fn interrupt_event() -> Event {
+    HANDLES_INTERRUPTS.set(true);
+    Event(interrupts::next())
+}
+
+/// Whether that event has occurred.
+pub fn is_interrupted() -> bool {
+    HANDLES_INTERRUPTS.get() && interrupts::pending()
 }
 
 /// Which of the events have occurred; with `wait`, waits for at least one.
