@@ -1,6 +1,6 @@
 //! The simulated hardware, and the interface through which guests use it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use sampan::wasmtime::component::{HasSelf, LinkerInstance};
@@ -13,6 +13,7 @@ mod bindings {
     // The path is relative to the package, and this one also holds where the example is built with sampan's tests.
     sampan::wasmtime::component::bindgen!({
         path: "../../examples/appliance/wit",
+        imports: { "acme:heater/control.set-relay": async | trappable },
         wasmtime_crate: sampan::wasmtime,
     });
 }
@@ -23,7 +24,13 @@ const OUTSIDE: f32 = 15.0;
 
 /// The heater in its room. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Heater(Arc<Mutex<Room>>);
+pub(crate) struct Heater {
+    room: Arc<Mutex<Room>>,
+    /// Whether the relay's bus hangs, and the wait for the end of that.
+    bus: Arc<(Mutex<bool>, Condvar)>,
+    /// Where the guests' ends are awaited.
+    runtime: tokio::runtime::Handle,
+}
 
 struct Room {
     temperature: f32,
@@ -39,8 +46,36 @@ pub(crate) struct Control {
 }
 
 impl Heater {
-    pub(crate) fn new() -> Self {
-        Self(Arc::new(Mutex::new(Room { temperature: OUTSIDE, measured: Instant::now(), heated_by: None })))
+    pub(crate) fn new() -> std::io::Result<Self> {
+        // It has a thread of its own, because the firmware's is blocked while it drops its cluster.
+        let watching = tokio::runtime::Builder::new_current_thread().build()?;
+        let runtime = watching.handle().clone();
+        std::thread::Builder::new().spawn(move || watching.block_on(std::future::pending::<()>()))?;
+
+        let room = Room { temperature: OUTSIDE, measured: Instant::now(), heated_by: None };
+        Ok(Self { room: Arc::new(Mutex::new(room)), bus: Arc::default(), runtime })
+    }
+
+    /// Makes the simulated bus hang, or work again.
+    pub(crate) fn set_hanging(&self, hangs: bool) {
+        *self.bus.0.lock().unwrap_or_else(PoisonError::into_inner) = hangs;
+        self.bus.1.notify_all();
+    }
+
+    /// Switches the relay by the bus. It blocks while that hangs.
+    fn switch(&self, on: bool, caller: &Caller) {
+        let hangs = self.bus.0.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(self.bus.1.wait_while(hangs, |hangs| *hangs));
+        // The guest may have ended during the wait. Under the room's lock, `cut_power` cannot come between check and write.
+        let mut room = self.room();
+        if !caller.has_ended() {
+            room.heated_by = on.then(|| caller.pod().to_owned());
+        }
+    }
+
+    /// Switches a guest's heating off by a line of its own, which needs no bus.
+    fn cut_power(&self, caller: &Caller) {
+        self.room().heated_by.take_if(|pod| pod == caller.pod());
     }
 
     /// A sentence about the sensor and the relay.
@@ -52,7 +87,7 @@ impl Heater {
 
     /// The room as it is now. The lock is held only for moments, so a guest's call may wait for it.
     fn room(&self) -> MutexGuard<'_, Room> {
-        let mut room = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
         let rate = if room.heated_by.is_some() { RATE } else { -RATE };
         room.temperature = (room.temperature + rate * room.measured.elapsed().as_secs_f32()).max(OUTSIDE);
         room.measured = Instant::now();
@@ -65,6 +100,12 @@ impl Interface for Heater {
     type Host = Control;
 
     fn host(&self, caller: Caller) -> Control {
+        // `Drop` comes only after a call that hangs, and the heating must not stay on for so long.
+        let (heater, watched) = (self.clone(), caller.clone());
+        self.runtime.spawn(async move {
+            watched.ended().await;
+            heater.cut_power(&watched);
+        });
         Control { heater: self.clone(), caller }
     }
 
@@ -81,14 +122,15 @@ impl control::Host for Control {
         self.heater.room().temperature
     }
 
-    fn set_relay(&mut self, on: bool) {
-        self.heater.room().heated_by = on.then(|| self.caller.pod().to_owned());
+    async fn set_relay(&mut self, on: bool) -> wasmtime::Result<()> {
+        let (heater, caller) = (self.heater.clone(), self.caller.clone());
+        self.caller.blocking(move || heater.switch(on, &caller)).await
     }
 }
 
 /// A guest that ends, for whatever reason, must not leave the heating on.
 impl Drop for Control {
     fn drop(&mut self) {
-        self.heater.room().heated_by.take_if(|pod| pod == self.caller.pod());
+        self.heater.cut_power(&self.caller);
     }
 }

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use sampan::bytes::Bytes;
 use sampan::http::Response;
-use sampan::{Builder, Cluster, CountingAllocator, DeleteAllData, Handle, UpdateRule};
+use sampan::{Builder, Cluster, CountingAllocator, DeleteAllData, ErrorKind, Handle, UpdateRule};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use self::heater::Heater;
@@ -22,7 +22,8 @@ static ALLOCATOR: CountingAllocator<System> = CountingAllocator(System);
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
-const BUTTONS: &str = "status, update BUNDLE, backup FILE PASSPHRASE, restore FILE PASSPHRASE, reset yes";
+const BUTTONS: &str =
+    "status, bus hangs, bus works, update BUNDLE, backup FILE PASSPHRASE, restore FILE PASSPHRASE, reset yes";
 
 fn main() -> Outcome<ExitCode> {
     if let Some(code) = sampan::run_child_process() {
@@ -38,7 +39,7 @@ fn main() -> Outcome<ExitCode> {
 async fn run() -> Outcome {
     let mut arguments = std::env::args().skip(1);
     let directory = PathBuf::from(arguments.next().ok_or("usage: appliance DIRECTORY [OPTION=VALUE]...")?);
-    let heater = Heater::new();
+    let heater = Heater::new()?;
     let mut builder = builder(&directory, &heater);
     for argument in arguments {
         let (name, value) = argument.split_once('=').ok_or("expected OPTION=VALUE")?;
@@ -57,6 +58,10 @@ async fn run() -> Outcome {
         let handle = cluster.handle();
         let outcome = match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["status"] => status(&handle, &heater).await,
+            ["bus", state @ ("hangs" | "works")] => {
+                heater.set_hanging(state == "hangs");
+                Ok(())
+            }
             ["update", bundle] => update(&handle, Path::new(bundle), &directory.join("bundle.pub")).await,
             ["backup", file, passphrase] => {
                 let saved = handle.save_snapshot(Path::new(file), Some(passphrase)).await;
@@ -78,9 +83,10 @@ async fn run() -> Outcome {
         match outcome {
             Ok(()) => say(&format!("done: {line}")),
             Err(error) => {
+                let kind = error.downcast_ref().map_or(ErrorKind::Other, sampan::Error::kind);
                 let causes = std::iter::successors(Some(&*error), |error| (*error).source());
                 let causes: Vec<_> = causes.map(ToString::to_string).collect();
-                say(&format!("failed: {line}: {}", causes.join(": ")));
+                say(&format!("failed: {line}: {kind:?}: {}", causes.join(": ")));
             }
         }
     }
@@ -117,7 +123,7 @@ async fn status(handle: &Handle, heater: &Heater) -> Outcome {
 async fn update(handle: &Handle, bundle: &Path, key: &Path) -> Outcome {
     let mut update = handle.apply_bundle(bundle, key, UpdateRule::Newer).await?;
     while let Some(step) = update.next_step().await? {
-        say(&step);
+        say(&format!("[{:?}] {step}", update.phase()));
     }
     Ok(())
 }

@@ -27,6 +27,7 @@ mod trigger;
 
 pub use account::Budget;
 pub use account::heap::{CountingAllocator, is_counted as has_counting_allocator};
+pub use guest::holders::UnitHeld;
 pub use guest::{Caller, Charge};
 pub use handler::{HandlerCall, HandlerSettings};
 pub use interfaces::custom::{CustomInterfaces, Interface};

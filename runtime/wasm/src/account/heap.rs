@@ -191,6 +191,12 @@ fn tagged(size: usize, align: usize) -> Option<Layout> {
     Layout::from_size_align(size.checked_add(size_of::<Tag>())?, align).ok()
 }
 
+/// A panic's backtrace takes more memory than most containers have, and would turn its message into `OOMKilled`.
+#[inline]
+fn tag_of_new_block() -> Tag {
+    if std::thread::panicking() { UNCOUNTED } else { CURRENT.get() }
+}
+
 /// Tags and counts a new allocation of `size` bytes.
 ///
 /// # Safety
@@ -214,14 +220,14 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for CountingAllocator<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some(whole) = tagged(layout.size(), layout.align()) else { return std::ptr::null_mut() };
         // SAFETY: `whole` is not empty, and has room for the tag.
-        unsafe { adopt(self.0.alloc(whole), layout.size(), CURRENT.get(), 0) }
+        unsafe { adopt(self.0.alloc(whole), layout.size(), tag_of_new_block(), 0) }
     }
 
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let Some(whole) = tagged(layout.size(), layout.align()) else { return std::ptr::null_mut() };
         // SAFETY: as in `alloc`.
-        unsafe { adopt(self.0.alloc_zeroed(whole), layout.size(), CURRENT.get(), 0) }
+        unsafe { adopt(self.0.alloc_zeroed(whole), layout.size(), tag_of_new_block(), 0) }
     }
 
     #[inline(never)]

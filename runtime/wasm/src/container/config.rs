@@ -68,9 +68,10 @@ fn plain_value(launch: &Launch, key: &str, file: Option<Vec<u8>>) -> io::Result<
     let Some(bytes) = file else {
         return Ok(launch.variable(key).or_else(|| spin(launch, SPIN_VARIABLE, key)).map(str::to_owned));
     };
+    // A binary value may begin like UTF-16.
     let binary = |_| io::Error::new(ErrorKind::InvalidData, format!("the value of {key} is not UTF-8"));
-    let text = str::from_utf8(&bytes).map_err(binary)?;
-    Ok(Some(text.trim_start_matches('\u{feff}').to_owned()))
+    str::from_utf8(&bytes).map_err(binary)?;
+    Ok(Some(sampan_util::text::lossy(&bytes).into_owned()))
 }
 
 fn spin<'a>(launch: &'a Launch, prefix: &str, key: &str) -> Option<&'a str> {

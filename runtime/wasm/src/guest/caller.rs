@@ -6,8 +6,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 
 use sampan_cri::PodRef;
+use tokio_util::sync::CancellationToken;
 
-use super::custom_states::Remains;
+use super::custom_states::{CustomStates, Remains};
 use super::host_panic;
 use crate::account::FileThreads;
 use crate::account::heap::Owner;
@@ -23,6 +24,7 @@ pub struct Caller {
     threads: FileThreads,
     owner: Owner,
     remains: Weak<Remains>,
+    ended: CancellationToken,
 }
 
 /// Bytes that count as a container's memory until this is dropped.
@@ -34,12 +36,13 @@ pub struct Charge {
 }
 
 impl Caller {
-    pub(crate) fn of(container: &Container, remains: Weak<Remains>) -> Self {
+    pub(crate) fn of(container: &Container, states: &CustomStates) -> Self {
         Self {
             names: Arc::new((container.record().pod().clone(), container.config.name.clone())),
             threads: container.threads.clone(),
             owner: container.account.owner(),
-            remains,
+            remains: states.remains(),
+            ended: states.ended.clone(),
         }
     }
 
@@ -61,8 +64,20 @@ impl Caller {
         &self.names.1
     }
 
+    /// Whether the calling instance has ended. Work that was blocked meanwhile should check this before it acts.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.ended.is_cancelled()
+    }
+
+    /// Waits until the calling instance has ended. Unlike the host's `Drop`, this does not wait for [blocking](Self::blocking)
+    /// work, so it is the place to make a device safe whose bus hangs.
+    pub async fn ended(&self) {
+        self.ended.cancelled().await;
+    }
+
     /// Runs work that may block, such as a transfer on a bus, on the container's own threads. If it never returns, the
-    /// container can still be stopped, and no other one waits.
+    /// container can still be stopped, but its units of the resource stay taken.
     ///
     /// # Errors
     /// When the work panics. Returned from a host function, that ends the guest.

@@ -7,6 +7,7 @@ use std::any::Any;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::account::FileThreads;
@@ -16,20 +17,22 @@ pub(crate) struct CustomStates {
     /// One for each interface.
     pub states: Vec<Box<dyn Any + Send>>,
     remains: Arc<Remains>,
+    /// Is cancelled when the instance ends.
+    pub ended: CancellationToken,
 }
 
 /// Receives the states when their instance ends. Blocking work shares it, and the last owner has them dropped.
 pub(crate) struct Remains {
     states: Mutex<Vec<Box<dyn Any + Send>>>,
     threads: FileThreads,
-    /// Lets the container's end wait until the states are dropped.
+    /// Keeps the container's units taken until the states are dropped.
     token: Option<TaskTrackerToken>,
 }
 
 impl CustomStates {
     pub(crate) fn new(threads: FileThreads, token: TaskTrackerToken) -> Self {
         let remains = Remains { states: Mutex::default(), threads, token: Some(token) };
-        Self { states: Vec::new(), remains: Arc::new(remains) }
+        Self { states: Vec::new(), remains: Arc::new(remains), ended: CancellationToken::new() }
     }
 
     /// A reference for a state's own use. A strong one would keep that state for ever.
@@ -40,6 +43,7 @@ impl CustomStates {
 
 impl Drop for CustomStates {
     fn drop(&mut self) {
+        self.ended.cancel();
         *self.remains.states.lock() = std::mem::take(&mut self.states);
     }
 }

@@ -1,23 +1,19 @@
 //! What the instances of a container share through the interfaces beyond WASI.
 
-use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use sampan_cri::ContainerEvent;
 use tokio::sync::{OnceCell, broadcast};
-use tokio_util::task::TaskTracker;
 
+use super::holders::Granted;
 use super::idle::IdleEngines;
 use super::lifecycle::Lifecycle;
 use super::program::{LoadError, Program, RunMode};
 use crate::mqtt::Publishers;
-
-/// How long a container's end waits for the embedding program to drop the states of its instances.
-const CUSTOM_STATES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compiles and links the guest that runs SQLite.
 pub(crate) type SqliteLoader =
@@ -37,9 +33,7 @@ pub(crate) struct HostState {
     /// The lowest level of `wasi:logging` that they write, and when that was read.
     pub log_level: Mutex<Option<(usize, Instant)>>,
     /// The interfaces of the embedding program that the container is granted.
-    pub custom: Vec<Arc<dyn Any + Send + Sync>>,
-    /// Counts the instances whose states for those interfaces are not dropped yet.
-    pub custom_states: TaskTracker,
+    pub custom: Option<Granted>,
     /// The instances of SQLite that have no connection.
     pub idle_sqlite: IdleEngines,
     /// How many of their statements were slow.
@@ -54,11 +48,10 @@ impl HostState {
         program: &Arc<Program>,
         events: &broadcast::Sender<ContainerEvent>,
         load_sqlite: SqliteLoader,
-        custom: Vec<Arc<dyn Any + Send + Sync>>,
+        custom: Option<Granted>,
     ) -> Option<Arc<Self>> {
         let has_triggers = program.config.application.is_some() || matches!(program.run, RunMode::Reactor);
-        if !has_triggers && custom.is_empty() && !program.components().any(|component| component.imports.any)
-        {
+        if !has_triggers && custom.is_none() && !program.components().any(|component| component.imports.any) {
             return None;
         }
         // A handler has no instance before its first request, and gets no request before it is ready.
@@ -68,22 +61,11 @@ impl HostState {
             publishers: Publishers::default(),
             log_level: Mutex::default(),
             custom,
-            custom_states: TaskTracker::new(),
             idle_sqlite: IdleEngines::default(),
             slow_statements: AtomicU64::new(0),
             load_sqlite,
             sqlite: OnceCell::new(),
         }))
-    }
-
-    /// Waits a moment for the states of the container's instances to be dropped, so that its successor finds the device free.
-    pub(crate) async fn await_custom_states(&self) {
-        self.custom_states.close();
-        if tokio::time::timeout(CUSTOM_STATES_TIMEOUT, self.custom_states.wait()).await.is_err() {
-            tracing::warn!(
-                "an interface of the embedding program still works for a container that has ended"
-            );
-        }
     }
 
     /// How many statements were slow; `None` if the container has used no database.

@@ -10,6 +10,7 @@ pub(crate) mod candidates;
 mod current_span;
 mod custom_states;
 pub(crate) mod files;
+pub(crate) mod holders;
 mod host_state;
 mod http;
 mod idle;

@@ -5,13 +5,13 @@
 
 use std::any::Any;
 use std::fmt;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
-use sampan_cri::ContainerConfig;
+use sampan_cri::{ContainerConfig, PodRef};
 use wasmtime::component::LinkerInstance;
 
 use super::{Instance, series};
-use crate::account::heap::Owner;
+use crate::guest::holders::{Granted, Holders, UnitHeld};
 use crate::guest::{Caller, CustomStates, Guest};
 
 /// A WIT interface that the embedding program provides to guests.
@@ -41,12 +41,16 @@ pub trait Interface: Send + Sync + 'static {
 
 /// The interfaces of the embedding program.
 #[derive(Clone, Default)]
-pub struct CustomInterfaces(Vec<Entry>);
+pub struct CustomInterfaces {
+    entries: Vec<Entry>,
+    holders: Holders,
+}
 
 #[derive(Clone)]
 struct Entry {
     name: &'static str,
     resource: String,
+    units: u16,
     define: super::Define,
     implementation: Arc<dyn Any + Send + Sync>,
 }
@@ -63,18 +67,18 @@ pub(crate) struct NotGranted {
 struct State<I: Interface>(I::Host);
 
 impl CustomInterfaces {
-    /// Adds an interface for the containers that hold `resource`. Returns false, and adds nothing, if an interface of the node or
+    /// Adds an interface for the containers that hold `resource`, with so many units. Returns false, and adds nothing, if an interface of the node or
     /// an earlier one has its name.
     #[must_use]
-    pub fn add<I: Interface>(&mut self, resource: &str, implementation: I) -> bool {
+    pub fn add<I: Interface>(&mut self, resource: &str, units: u16, implementation: I) -> bool {
         let is_reserved = I::NAME.starts_with("sampan:") || super::find(I::NAME).is_some();
         if is_reserved || self.find(I::NAME).is_some() {
             return false;
         }
-        charge_panic_reports_to_the_node();
-        self.0.push(Entry {
+        self.entries.push(Entry {
             name: I::NAME,
             resource: resource.to_owned(),
+            units,
             define: |instance: &mut Instance<'_>| I::define(instance, host::<I>),
             implementation: Arc::new(implementation),
         });
@@ -83,14 +87,41 @@ impl CustomInterfaces {
 
     /// The name and the definition of the interface that serves an import.
     pub(super) fn find(&self, import: &str) -> Option<(&'static str, super::Define)> {
-        let entry = self.0.iter().find(|entry| series(entry.name) == series(import))?;
+        let entry = self.entries.iter().find(|entry| series(entry.name) == series(import))?;
         Some((entry.name, entry.define))
     }
 
-    /// The implementations that a container is granted.
-    pub(crate) fn granted(&self, config: &ContainerConfig) -> Vec<Arc<dyn Any + Send + Sync>> {
-        let granted = self.0.iter().filter(|entry| entry.is_granted(config));
-        granted.map(|entry| entry.implementation.clone()).collect()
+    /// Gives a new container the implementations that it is granted, if there are any.
+    ///
+    /// # Errors
+    /// When an ended container still holds a unit that it needs.
+    pub(crate) fn grant(&self, pod: &PodRef, config: &ContainerConfig) -> Result<Option<Granted>, UnitHeld> {
+        let granted = self.entries.iter().filter(|entry| entry.is_granted(config));
+        let implementations: Vec<_> = granted.map(|entry| entry.implementation.clone()).collect();
+        if implementations.is_empty() {
+            return Ok(None);
+        }
+        let resources = config.devices.iter().map(|device| device.resource.clone());
+        let units = resources.filter(|resource| self.capacity(resource) > 0).collect();
+        let name = format!("{}/{}", pod.namespace, pod.name);
+        let hold = self.holders.take(name, units, |resource| self.capacity(resource))?;
+        Ok(Some(Granted { implementations, hold }))
+    }
+
+    fn capacity(&self, resource: &str) -> usize {
+        let entries = self.entries.iter().filter(|entry| entry.resource == resource);
+        entries.map(|entry| usize::from(entry.units)).sum()
+    }
+
+    /// The units that ended containers still hold.
+    #[must_use]
+    pub fn overdue(&self) -> Vec<UnitHeld> {
+        self.holders.overdue(|resource| self.capacity(resource) > 0)
+    }
+
+    /// Records that the node has ended. The units that are still held stay taken for each later node of this process.
+    pub fn end(&self) {
+        self.holders.leave_behind();
     }
 
     /// Checks that a container may run a program which imports the interfaces with these names.
@@ -98,7 +129,7 @@ impl CustomInterfaces {
     /// # Errors
     /// The first one that it is not granted.
     pub(crate) fn check(&self, imported: &[&str], config: &ContainerConfig) -> Result<(), NotGranted> {
-        match self.0.iter().find(|entry| imported.contains(&entry.name) && !entry.is_granted(config)) {
+        match self.entries.iter().find(|entry| imported.contains(&entry.name) && !entry.is_granted(config)) {
             Some(entry) => Err(NotGranted { name: entry.name, resource: entry.resource.clone() }),
             None => Ok(()),
         }
@@ -113,17 +144,8 @@ impl Entry {
 
 impl fmt::Debug for CustomInterfaces {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|entry| entry.name)).finish()
+        f.debug_list().entries(self.entries.iter().map(|entry| entry.name)).finish()
     }
-}
-
-/// A backtrace takes more memory than most containers have, and would turn a panic's message into `OOMKilled`.
-fn charge_panic_reports_to_the_node() {
-    static WRAPPED: Once = Once::new();
-    WRAPPED.call_once(|| {
-        let report = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| Owner::NODE.run(|| report(panic))));
-    });
 }
 
 /// The guest's state for an interface; the first call creates it.
@@ -144,13 +166,14 @@ fn host<I: Interface>(guest: &mut Guest) -> &mut I::Host {
 #[cold]
 fn create_state<I: Interface>(guest: &mut Guest) {
     let Some(host) = guest.host.clone() else { return };
-    let Some(implementation) = host.custom.iter().find_map(|granted| granted.downcast_ref::<I>()) else {
+    let Some(granted) = &host.custom else { return };
+    let Some(implementation) = granted.implementations.iter().find_map(|one| one.downcast_ref::<I>()) else {
         return;
     };
     let container = guest.container().clone();
     let custom = guest
         .custom
-        .get_or_insert_with(|| CustomStates::new(container.threads.clone(), host.custom_states.token()));
-    let state = implementation.host(Caller::of(&container, custom.remains()));
+        .get_or_insert_with(|| CustomStates::new(container.threads.clone(), granted.hold.token()));
+    let state = implementation.host(Caller::of(&container, custom));
     custom.states.push(Box::new(State::<I>(state)));
 }

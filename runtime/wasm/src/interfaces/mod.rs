@@ -75,6 +75,7 @@ const INTERFACES: &[(&str, Define)] = &[
     ("sampan:tls/client@0.1.0", define!(tls::bindings::sampan::tls::client)),
     ("sampan:tls/server@0.1.0", define!(tls::bindings::sampan::tls::server)),
     (TOOLBOX, define!(attributes::bindings::sampan::toolbox_files::attributes)),
+    ("sampan:toolbox-terminal/interrupts", define!(toolbox::bindings::sampan::toolbox_terminal::interrupts)),
     ("sampan:toolbox/container", define!(toolbox::bindings::sampan::toolbox::container)),
     ("spin-config", config::define_spin_v1),
     ("spin:key-value/key-value@3.0.0", define!(store::compat::spin::key_value::key_value)),

@@ -5,7 +5,7 @@ mod sessions;
 
 use std::net::TcpStream;
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
@@ -44,8 +44,11 @@ struct Site {
 
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let wait = async {
+        let mut began = Instant::now();
         while !condition().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            // Reading a long log again and again would take the CPU from the guest, whose priority is lower.
+            tokio::time::sleep(Duration::from_millis(10).max(began.elapsed() * 4)).await;
+            began = Instant::now();
         }
     };
     tokio::time::timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out before {what}"));
@@ -252,6 +255,9 @@ async fn messages_that_were_not_handled_reach_the_next_pod() {
     // More than the broker sends without an acknowledgement.
     site.client("mosquitto_pub", &["-t", "in/a", "-m", "good", "--repeat", "40"]).await;
     site.logs(&first, "handled in/a good as call 1", 40).await;
+    // A kill may cost the last acknowledgements. The broker sends all of these only when it has the earlier ones.
+    site.client("mosquitto_pub", &["-t", "in/a", "-m", "later", "--repeat", "40"]).await;
+    site.logs(&first, "handled in/a later", 40).await;
     site.logs(&first, "called in/a needs fix", 2).await;
     site.publish("in/b", "awaits fix").await;
     site.logs(&first, "called in/b", 1).await;

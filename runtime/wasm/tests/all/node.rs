@@ -45,8 +45,7 @@ impl ArtifactSource for Images {
         let engines = self.1.get().ok_or(ArtifactSourceError::NoModuleCompiler(id))?;
         self.2.begun.notify_one();
         let _turn = self.2.turn.lock().await;
-        let kind =
-            ArtifactKind::CoreCommand(Module::new(engines.get(engine_class(&module)), module).unwrap());
+        let kind = ArtifactKind::CoreCommand(shared_module(engines.get(engine_class(&module)), &module));
         self.2.finished.notify_one();
         Ok(Arc::new(Artifact::new(kind, Flavor::CoreP1, ImageConfig::default())))
     }
@@ -65,16 +64,26 @@ pub(crate) struct Pod<'a> {
     pub(crate) sandbox: SandboxId,
 }
 
-/// Shares a component's machine code among all tests, because compiling takes longer than most of them.
-fn compile_once(engine: &Engine, bytes: &[u8]) -> Component {
+/// Shares machine code among all tests, because compiling takes longer than most of them.
+fn compile_once(bytes: &[u8], compile: impl FnOnce() -> wasmtime::Result<Vec<u8>>) -> Vec<u8> {
     type Code = Arc<OnceLock<Vec<u8>>>;
     static COMPILED: Mutex<BTreeMap<Vec<u8>, Code>> = Mutex::new(BTreeMap::new());
     let code = COMPILED.lock().unwrap().entry(bytes.to_vec()).or_default().clone();
-    let code = code.get_or_init(|| engine.precompile_component(bytes).unwrap());
-    #[allow(unsafe_code, reason = "wasmtime cannot check machine code")]
+    code.get_or_init(|| compile().unwrap()).clone()
+}
+
+#[allow(unsafe_code, reason = "wasmtime cannot check machine code")]
+fn shared_component(engine: &Engine, bytes: &[u8]) -> Component {
+    let code = compile_once(bytes, || engine.precompile_component(bytes));
     // SAFETY: wasmtime has produced these bytes in this process, and refuses those of an engine with other settings.
-    let component = unsafe { Component::deserialize(engine, code) };
-    component.unwrap()
+    unsafe { Component::deserialize(engine, code) }.unwrap()
+}
+
+#[allow(unsafe_code, reason = "wasmtime cannot check machine code")]
+fn shared_module(engine: &Engine, bytes: &[u8]) -> Module {
+    let code = compile_once(bytes, || engine.precompile_module(bytes));
+    // SAFETY: as for a component.
+    unsafe { Module::deserialize(engine, code) }.unwrap()
 }
 
 impl Node {
@@ -136,8 +145,8 @@ impl Node {
     fn compile(&self, flavor: Flavor, bytes: &[u8]) -> String {
         let engine = self.runtime.engines().get(engine_class(bytes));
         let kind = match flavor {
-            Flavor::CoreP1 => ArtifactKind::CoreCommand(Module::new(engine, bytes).unwrap()),
-            _ => ArtifactKind::Component(compile_once(engine, bytes)),
+            Flavor::CoreP1 => ArtifactKind::CoreCommand(shared_module(engine, bytes)),
+            _ => ArtifactKind::Component(shared_component(engine, bytes)),
         };
         let id = format!("sha256:{}", self.serial.fetch_add(1, Relaxed));
         let config = ImageConfig {
@@ -151,7 +160,7 @@ impl Node {
 
     /// An image of a component, with this configuration.
     pub(crate) fn configured_component(&self, bytes: &[u8], config: ImageConfig) -> String {
-        let component = compile_once(self.runtime.engines().get(engine_class(bytes)), bytes);
+        let component = shared_component(self.runtime.engines().get(engine_class(bytes)), bytes);
         let artifact = Artifact::new(ArtifactKind::Component(component), detect(bytes).unwrap(), config);
         let id = format!("sha256:{}", self.serial.fetch_add(1, Relaxed));
         self.images.0.lock().unwrap().insert(id.clone(), Arc::new(artifact));

@@ -279,6 +279,10 @@ async fn a_call_that_publishes_does_not_wait_until_a_whole_backlog_is_stored() {
     packet.flags |= DUPLICATE;
     peer.send(&packet).await;
     peer.acknowledged([skipped]).await;
+    // The stored messages come first, and the timeout is not meant for thousands of calls.
+    for handled in (0..usize::from(acknowledged)).step_by(200) {
+        site.logs(&id, "handled in/a", handled).await;
+    }
     site.logs(&id, "handled in/a skipped", 1).await;
     // On a slow disk it still stores messages. After a kill, that would go on, and create the test's directory again.
     site.stop(&id, TEST_TIMEOUT).await;
