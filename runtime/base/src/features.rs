@@ -1,34 +1,22 @@
-//! The parts that a build may leave out. Their code is compiled in every build; behind a constant that is false the
-//! compiler and the linker drop it. A future behind such a constant must be boxed, or the code that resumes it stays.
-//! So no combination of Cargo features has code that the others do not check.
+//! The parts that a build may leave out, and how a build refuses what needs them.
+//!
+//! ACME, the etcd API, Linux containers and S3 are optional crates. The code of the others is woven into the node's, and is compiled in every
+//! build; behind a constant that is false the compiler and the linker drop it. A future behind such a constant must be boxed,
+//! or the code that resumes it stays.
 
 use crate::error::CommandError;
 
 /// A Cargo feature.
 #[derive(Clone, Copy)]
 pub struct Feature {
-    /// How a build lacks the part: with or without which feature.
-    lack: &'static str,
+    name: &'static str,
     /// Whether this build has the part.
     pub is_built: bool,
 }
 
 macro_rules! feature {
     ($name:literal) => {
-        Feature {
-            lack: concat!("without the Cargo feature `", $name, "`"),
-            is_built: cfg!(any(feature = $name, not(feature = "minimal"))),
-        }
-    };
-}
-
-/// A part that a feature takes away. A released build with `minimal` has it, and must keep it.
-macro_rules! part_unless {
-    ($name:literal) => {
-        Feature {
-            lack: concat!("with the Cargo feature `", $name, "`"),
-            is_built: cfg!(any(feature = "whole", not(feature = $name))),
-        }
+        Feature { name: $name, is_built: cfg!(feature = $name) }
     };
 }
 
@@ -39,9 +27,9 @@ pub const ETCD: Feature = feature!("etcd");
 /// Linux containers.
 pub const LINUX_CONTAINERS: Feature = feature!("linux-containers");
 /// Servers, and their snapshots.
-pub const CONTROL_PLANE: Feature = part_unless!("without-control-plane");
+pub const CONTROL_PLANE: Feature = feature!("server");
 /// The commands of a developer's machine.
-pub const DEVELOPMENT: Feature = part_unless!("without-development");
+pub const DEVELOPMENT: Feature = feature!("development");
 
 impl Feature {
     /// Refuses an option or a command that needs the part, if this build lacks it.
@@ -54,11 +42,11 @@ impl Feature {
 
     /// The error for an option or a command that needs the part, in a build that lacks it.
     pub fn refusal(self, by: &str) -> CommandError {
-        CommandError::new(format!("{by}: {}; use a released binary", self.missing()))
+        CommandError::new(format!("{by}: {}", self.missing()))
     }
 
     /// The message for a build that lacks the part.
     pub fn missing(self) -> String {
-        format!("this sampan was built {}", self.lack)
+        format!("this sampan was built without the Cargo feature `{}`", self.name)
     }
 }

@@ -1,9 +1,14 @@
 //! Where backups are: a directory, or a folder of an S3 bucket.
 
+#[cfg_attr(not(feature = "s3"), path = "no_bucket.rs")]
 mod bucket;
+mod bucket_settings;
 mod directory;
+#[cfg(feature = "s3")]
 mod http;
+#[cfg(feature = "s3")]
 mod tls;
+#[cfg_attr(not(feature = "s3"), allow(dead_code, reason = "only its trait is used then"))]
 mod traffic;
 
 use std::path::{Path, PathBuf};
@@ -14,7 +19,8 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::io::AsyncRead;
 
-pub use bucket::{Bucket, BucketLookup, BucketSettings, PlainHttp, UploadChecksum};
+pub use bucket::Bucket;
+pub use bucket_settings::{BucketLookup, BucketSettings, PlainHttp, UploadChecksum};
 pub use traffic::DataPlan;
 
 use crate::BackupError;
@@ -164,6 +170,7 @@ impl Destination {
 
     /// The free bytes of a directory's disk.
     pub(crate) async fn free_space(&self) -> Option<u64> {
+        #[allow(irrefutable_let_patterns, reason = "a build without S3 has no other kind of destination")]
         let Self::Directory(dir) = self.clone() else { return None };
         tokio::task::spawn_blocking(move || sampan_util::disk::available_space(&dir)).await.ok()?.ok()
     }

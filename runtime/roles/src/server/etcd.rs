@@ -20,7 +20,6 @@ use tokio_stream::wrappers::WatchStream;
 use super::setup::ServerSetup;
 use super::{STOP_TIMEOUT, etcd_urls};
 use sampan_base::error::{CommandError, WithContext};
-use sampan_base::features::ETCD;
 use sampan_config::settings::Settings;
 use sampan_process::components::Components;
 
@@ -47,11 +46,7 @@ pub(super) async fn start(
             .start("no etcd API", STOP_TIMEOUT, |shutdown| etcd_urls::publish(store, || None, shutdown));
         return Ok(());
     };
-    if const { ETCD.is_built } {
-        serve(components, settings, setup, address, (storage, view, lessor)).boxed().await
-    } else {
-        ETCD.require("--etcd-listen")
-    }
+    serve(components, settings, setup, address, (storage, view, lessor)).boxed().await
 }
 
 async fn serve(

@@ -2,14 +2,12 @@
 
 mod upload;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use object_store::aws::{AmazonS3Builder, Checksum};
-use object_store::multipart::MultipartStore;
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
 use object_store::{
     BackoffConfig, ClientOptions, GetOptions, GetRange, ObjectStore, ObjectStoreExt, RetryConfig,
@@ -19,9 +17,8 @@ use tokio_util::io::StreamReader;
 use url::Url;
 
 use super::http::Connector;
-use super::{DataPlan, Entry, Existing, Sink, tls};
+use super::{BucketLookup, BucketSettings, DataPlan, Entry, Existing, PlainHttp, Sink, UploadChecksum, tls};
 use crate::BackupError;
-use crate::secret::Secret;
 use upload::Upload;
 
 /// For what moves no backup: list, delete, begin, complete, abort.
@@ -29,83 +26,10 @@ const CONTROL_WITHIN: Duration = Duration::from_secs(120);
 /// Longest silence of a download.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether secrets and backups may travel unencrypted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PlainHttp {
-    /// Only TLS.
-    #[default]
-    Refuse,
-    /// Plain HTTP, because the settings ask for it.
-    Allow,
-}
-
-/// Where requests name their bucket.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum BucketLookup {
-    /// In the path: `https://host/bucket/…`.
-    #[default]
-    Path,
-    /// Before the host, as some providers want it: `https://bucket.host/…`.
-    Host,
-}
-
-/// Whether uploads have the header `x-amz-checksum-sha256`. The signature covers their content in any case.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum UploadChecksum {
-    /// They do. Buckets that retain their objects refuse uploads without it.
-    #[default]
-    Sha256,
-    /// They do not, for stores that refuse it.
-    None,
-}
-
-/// How to reach a folder of a bucket.
-#[derive(Clone, Debug)]
-pub struct BucketSettings {
-    /// The server, without the bucket; `None` is Amazon's for the region.
-    pub endpoint: Option<Url>,
-    /// Where requests name the bucket.
-    pub lookup: BucketLookup,
-    /// The bucket's name.
-    pub bucket: String,
-    /// The region; servers of one's own mostly take any.
-    pub region: String,
-    /// The folder in the bucket; empty is its top.
-    pub folder: String,
-    /// The access key's id.
-    pub access_key: Secret,
-    /// The secret key.
-    pub secret_key: Secret,
-    /// The token of temporary keys.
-    pub session_token: Option<Secret>,
-    /// Trust these certificates (PEM) and no others; `None` trusts what the machine trusts.
-    pub ca: Option<PathBuf>,
-    /// Whether an `http` endpoint is taken.
-    pub plain_http: PlainHttp,
-    /// For how long a request is tried again after failures of network or server.
-    pub retry_for: Duration,
-    /// Whether uploads have a checksum.
-    pub checksum: UploadChecksum,
-    /// What the traffic counts against.
-    pub data_plan: Option<Arc<dyn DataPlan>>,
-}
-
-impl BucketSettings {
-    /// For how long a request is tried again unless otherwise said. One attempt may take minutes, and a signature lasts fifteen.
-    pub const RETRY_FOR: Duration = Duration::from_secs(600);
-    /// The region unless otherwise said.
-    pub const REGION: &'static str = "us-east-1";
-}
-
-/// The S3 client. Only [`Bucket::new`] names its type, so that a build without S3 has none of its code.
-trait Client: ObjectStore + MultipartStore {}
-
-impl<T: ObjectStore + MultipartStore> Client for T {}
-
 /// A folder of a bucket.
 #[derive(Clone)]
 pub struct Bucket {
-    store: Arc<dyn Client>,
+    store: Arc<AmazonS3>,
     bucket: String,
     folder: Path,
     data_plan: Option<Arc<dyn DataPlan>>,
@@ -127,9 +51,6 @@ impl std::fmt::Display for Bucket {
 impl Bucket {
     /// Checks the settings; asks nothing of the server yet.
     pub fn new(settings: &BucketSettings) -> Result<Self, BackupError> {
-        if cfg!(all(feature = "minimal", not(feature = "s3"))) {
-            return Err(BackupError::setting("this sampan was built without the Cargo feature `s3`"));
-        }
         let BucketSettings { endpoint, bucket, region, folder, .. } = settings;
         if bucket.is_empty() || bucket.contains('/') {
             return Err(BackupError::setting(format!("invalid bucket name \"{bucket}\"")));
@@ -328,6 +249,7 @@ fn explain(error: &object_store::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::secret::Secret;
 
     fn settings(endpoint: &str) -> BucketSettings {
         BucketSettings {

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use object_store::multipart::MultipartStore as _;
 use object_store::multipart::PartId;
 use object_store::path::Path;
 use object_store::{MultipartId, ObjectStoreExt as _};
 use sampan_resources::{Budget, Consumer, Lease};
 use tokio::task::JoinSet;
 
-use super::{Bucket, Client, WRITING, explain, within};
+use super::{AmazonS3, Bucket, WRITING, explain, within};
 use crate::BackupError;
 use crate::destination::Sink;
 
@@ -53,7 +54,7 @@ struct Part {
 }
 
 /// A multipart upload that has begun; it is aborted where it is dropped.
-struct MultipartUpload(Option<(Arc<dyn Client>, Path, MultipartId)>);
+struct MultipartUpload(Option<(Arc<AmazonS3>, Path, MultipartId)>);
 
 impl MultipartUpload {
     async fn abort(mut self) {
@@ -73,7 +74,7 @@ impl Drop for MultipartUpload {
 }
 
 /// Where this fails, the bucket's own rules for unfinished uploads are what is left.
-async fn abort(store: Arc<dyn Client>, path: Path, id: MultipartId) {
+async fn abort(store: Arc<AmazonS3>, path: Path, id: MultipartId) {
     if let Err(error) = within(store.abort_multipart(&path, &id)).await {
         tracing::warn!(%path, why = explain(&error), "failed to abort an unfinished S3 upload");
     }

@@ -1,6 +1,7 @@
 //! Saves the running server's state, inspects snapshots, and restores them to a stopped server.
 
 pub(crate) mod data;
+#[cfg_attr(not(feature = "etcd"), path = "no_etcd.rs")]
 mod etcd;
 
 use std::fs::File;
@@ -171,11 +172,8 @@ impl SnapshotRef {
             }
             _ => "",
         };
-        CommandError::new(format!(
-            "the snapshot {} {what}: {}{mend}",
-            self.text,
-            sampan_util::error::chain(&error)
-        ))
+        let text = format!("the snapshot {} {what}: {}{mend}", self.text, sampan_util::error::chain(&error));
+        CommandError::caused(text, error)
     }
 }
 
