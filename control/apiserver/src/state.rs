@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use http::{Response, Uri};
+use http::Response;
+use http::request::Parts;
 use parking_lot::RwLock;
 use sampan_api::custom::Definition;
 use sampan_store::StorageError;
@@ -42,7 +43,7 @@ pub type Pages = Arc<dyn Fn(&str) -> Option<Response<Body>> + Send + Sync>;
 /// request is another. It is called after authentication, and reads through a service that acts for the request's user, so each
 /// read is authorized and audited.
 pub type PageData =
-    Arc<dyn Fn(&Uri, LocalService) -> Option<BoxFuture<'static, Response<Body>>> + Send + Sync>;
+    Arc<dyn Fn(&Parts, LocalService) -> Option<BoxFuture<'static, Response<Body>>> + Send + Sync>;
 
 /// Why a bearer token is refused.
 #[derive(Debug, thiserror::Error)]

@@ -22,7 +22,7 @@ const MAX_BYTES: u64 = 64 << 20;
 /// How long a response is kept, and how long a node that has failed to respond is not asked again.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
-/// What a summary covers. Nodes of version 0.4 always send both.
+/// What a summary covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Scope {
     Node,

@@ -13,6 +13,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use sampan_client::{CachedPod, Change, EventType, Reader, Recorder, SharedInformers};
 use sampan_util::error::chain;
+use sampan_util::recorded::{self, LATENCIES};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -324,9 +325,9 @@ impl Scheduler {
         let placed = self
             .cache
             .with(&others, |cache| schedule(&pod, cache, framework, tie).map(|node| node.name.to_string()));
-        metrics::histogram!("scheduler_scheduling_algorithm_duration_seconds").record(begun.elapsed());
+        recorded::observe("scheduler_scheduling_algorithm_duration_seconds", LATENCIES, &[], begun.elapsed());
         let result = if placed.is_ok() { "scheduled" } else { "unschedulable" };
-        metrics::counter!("scheduler_schedule_attempts_total", "result" => result).increment(1);
+        recorded::count("scheduler_schedule_attempts_total", &[("result", result)]);
         match placed {
             Ok(node) => {
                 self.nominated.remove(queued.uid());
@@ -335,7 +336,7 @@ impl Scheduler {
             }
             Err(error) => {
                 self.try_preemption(&pod, &error, framework);
-                metrics::histogram!(ATTEMPT_DURATION, "result" => result).record(begun.elapsed());
+                recorded::observe(ATTEMPT_DURATION, LATENCIES, &[("result", result)], begun.elapsed());
                 let refused_by = error.plugins.into_iter().collect();
                 self.queue.set_unschedulable(queued, refused_by, Instant::now());
             }
@@ -369,7 +370,7 @@ impl Scheduler {
             .partition::<HashMap<_, _>, _>(|(_, (other, on))| *on == node && priority(other) < importance);
         self.nominated = kept;
         self.nominated.insert(uid.clone(), (pod.pod.clone(), node.clone()));
-        metrics::counter!("scheduler_preemption_attempts_total").increment(1);
+        recorded::count("scheduler_preemption_attempts_total", &[]);
         let (client, recorder) = (self.client.clone(), self.recorder(&pod.pod));
         let scheduler = scheduler_name(&pod.pod).to_owned();
         sampan_util::spawn(async move {
@@ -415,9 +416,19 @@ impl Scheduler {
             let _turn = bindings.acquire().await;
             match act::bind(client, &pod, &node).await {
                 Ok(()) => {
-                    metrics::histogram!(ATTEMPT_DURATION, "result" => "scheduled").record(begun.elapsed());
+                    recorded::observe(
+                        ATTEMPT_DURATION,
+                        LATENCIES,
+                        &[("result", "scheduled")],
+                        begun.elapsed(),
+                    );
                     let waited = queued.since().elapsed();
-                    metrics::histogram!("scheduler_pod_scheduling_sli_duration_seconds").record(waited);
+                    recorded::observe(
+                        "scheduler_pod_scheduling_sli_duration_seconds",
+                        LATENCIES,
+                        &[],
+                        waited,
+                    );
                     let (namespace, name) = names(&pod);
                     let message = format!("Successfully assigned {namespace}/{name} to {node}");
                     recorder.event(&reference(&pod), EventType::Normal, "Scheduled", message);

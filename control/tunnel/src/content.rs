@@ -61,7 +61,7 @@ async fn open(connection: Option<Connection>) -> io::Result<Stream> {
 impl TunnelServer {
     /// Hands streams for content to this service from now on. A second one is ignored.
     pub fn set_content(&self, service: Arc<dyn ContentService>) {
-        drop(self.shared.content.set(service));
+        self.shared.content.set(service);
     }
 
     /// The other servers, as this server's sources of content.
@@ -71,7 +71,9 @@ impl TunnelServer {
 
     /// Serves a stream for content in a task of its own, unless the machine's key is revoked.
     pub fn serve_content(&self, stream: Stream, peer: &PeerIdentity) {
-        if let Some(service) = self.shared.content.get().cloned().filter(|_| self.refusal(peer).is_none()) {
+        if let Some(service) =
+            self.shared.content.get().as_deref().cloned().filter(|_| self.refusal(peer).is_none())
+        {
             let peer = peer.clone();
             sampan_util::spawn(async move { service.serve(stream, peer).await });
         }

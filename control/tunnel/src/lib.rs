@@ -38,6 +38,7 @@ use sampan_transport::{Connection, KeyId, PeerIdentity, Purpose, Role, Stream};
 
 use duplicates::Sightings;
 use relay::NodeLocations;
+use sampan_util::late::Late;
 
 pub use local::LocalNode;
 pub use metrics::traffic_metrics;
@@ -79,12 +80,12 @@ struct Shared {
     /// This server's key.
     own: KeyId,
     servers: Arc<dyn Servers>,
-    api: OnceLock<ApiServer>,
+    api: Late<ApiServer>,
     /// The address on which the API server listens.
     api_address: OnceLock<SocketAddr>,
-    local: OnceLock<Arc<dyn LocalNode>>,
-    content: OnceLock<Arc<dyn content::ContentService>>,
-    revocations: OnceLock<Arc<dyn Revocations>>,
+    local: Late<Arc<dyn LocalNode>>,
+    content: Late<Arc<dyn content::ContentService>>,
+    revocations: Late<Arc<dyn Revocations>>,
     nodes: Mutex<Nodes>,
     node_locations: NodeLocations,
 }
@@ -142,11 +143,11 @@ impl TunnelServer {
         let shared = Shared {
             own,
             servers,
-            api: OnceLock::new(),
+            api: Late::default(),
             api_address: OnceLock::new(),
-            local: OnceLock::new(),
-            content: OnceLock::new(),
-            revocations: OnceLock::new(),
+            local: Late::default(),
+            content: Late::default(),
+            revocations: Late::default(),
             nodes: Mutex::default(),
             node_locations: NodeLocations::default(),
         };
@@ -156,7 +157,7 @@ impl TunnelServer {
     /// Sends nodes' requests to this API server from now on. The API server is created later than the tunnel
     /// server, which is its connector. A second call is ignored.
     pub fn attach(&self, api: ApiServer) {
-        drop(self.shared.api.set(api));
+        self.shared.api.set(api);
     }
 
     /// Clients in pods of nodes that cannot reach a server are connected to this address of the API from now
@@ -174,13 +175,13 @@ impl TunnelServer {
     /// ignored.
     pub fn connect_local(&self, node: Arc<dyn LocalNode>) {
         node.set_pod_route(self.local_pod_route());
-        drop(self.shared.local.set(node));
+        self.shared.local.set(node);
     }
 
     /// From now on machines whose keys are revoked are refused, and their connections are closed. A
     /// second one is ignored.
     pub fn set_revocations(&self, revocations: Arc<dyn Revocations>) {
-        drop(self.shared.revocations.set(revocations));
+        self.shared.revocations.set(revocations);
     }
 
     /// Why a machine's key is refused, if it is.
@@ -351,7 +352,7 @@ impl TunnelServer {
              an empty --data-dir and a new token"
         );
         let lifetime = self.shared.nodes.lock().clones.record(node, Instant::now());
-        duplicates::mark(api, node, [one, other], lifetime).await;
+        duplicates::mark(&api, node, [one, other], lifetime).await;
     }
 
     fn unregister(&self, name: &str, id: u64) {
@@ -367,7 +368,7 @@ impl TunnelServer {
     /// How to reach a node from here, without another server.
     fn route(&self, node: &str) -> Option<NodeRoute> {
         if let Some(local) = self.shared.local.get().filter(|local| local.name() == node) {
-            return Some(NodeRoute::Local(Arc::clone(local)));
+            return Some(NodeRoute::Local(Arc::clone(&local)));
         }
         self.responsive(node).map(NodeRoute::Direct)
     }

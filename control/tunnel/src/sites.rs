@@ -12,7 +12,8 @@ impl TunnelServer {
     pub(super) fn check_sites(&self, from: &PeerIdentity, ask: &StreamRequest) -> Result<(), StreamError> {
         let (Role::Node, Some(node)) = (from.role, ask.node()) else { return Ok(()) };
         let refusal = || StreamError::leaves_site(&from.name, node);
-        let sites = self.shared.api.get().ok_or_else(refusal)?.site_traffic();
+        let api = self.shared.api.get().ok_or_else(refusal)?;
+        let sites = api.site_traffic();
         let is_shared = |protocol: &str, address| {
             sites.is_shared(&PodPort { node: node.to_owned(), protocol: protocol.to_owned(), address })
         };
@@ -20,7 +21,7 @@ impl TunnelServer {
             // A central node checks each packet itself: a site must be able to reply to its pods.
             (Boundary::None, _) | (Boundary::ToCentral, StreamRequest::Packets { .. }) => true,
             (_, StreamRequest::Tcp { to, .. } | StreamRequest::TcpFrom { to, .. }) => is_shared("TCP", *to),
-            (_, StreamRequest::Udp { to, .. }) => is_shared("UDP", *to),
+            (_, StreamRequest::Udp { to, .. } | StreamRequest::UdpFrom { to, .. }) => is_shared("UDP", *to),
             _ => false,
         };
         if is_allowed { Ok(()) } else { Err(refusal()) }

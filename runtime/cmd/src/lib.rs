@@ -3,6 +3,15 @@
 //! [`Cluster`] runs a server or an agent inside another program; [`main`] is the `sampan` command.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may read whole files and bodies"))]
 
+#[cfg(not(panic = "unwind"))]
+compile_error!(
+    "sampan needs `panic = \"unwind\"`: otherwise a panic in a guest's call ends the whole program"
+);
+
+k8s_openapi::k8s_if_le_1_34! {
+    compile_error!("sampan needs the feature `v1_35` of k8s-openapi, or a later one");
+}
+
 mod bundle;
 mod commands;
 mod embedded;
@@ -15,7 +24,8 @@ use std::process::ExitCode;
 use sampan_process::start_record;
 
 pub use embedded::{
-    Builder, Cluster, DeleteAllData, Error, Handle, Problem, Update, UpdateRule, run_child_process,
+    Builder, Cluster, DeleteAllData, Error, ErrorKind, Handle, Problem, Update, UpdatePhase, UpdateRule,
+    run_child_process,
 };
 pub use sampan_problems::Severity;
 #[doc(hidden)]

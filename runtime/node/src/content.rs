@@ -21,14 +21,17 @@ pub fn client(
     let images = Libraries::open(&settings.data_dir.join("images"))
         .with_context(|| "the images cannot be used".to_owned())?;
     // An agent's router has its upstream before the node starts; a server's may get it later.
-    let order = match router.upstream() {
+    let order = match router.upstream().as_deref() {
         Some(Upstream::Server(_)) if settings.metered => PullOrder::ServerFirst,
         Some(Upstream::Server(_)) => PullOrder::RegistryFirst,
         Some(Upstream::Peers(..)) | None => PullOrder::OwnNode,
     };
     let router = router.clone();
-    let client =
-        Client::new(images, Arc::new(move || router.upstream().map(routes).unwrap_or_default()), order);
+    let client = Client::new(
+        images,
+        Arc::new(move || router.upstream().as_deref().map(routes).unwrap_or_default()),
+        order,
+    );
     // The traffic between servers is not counted.
     Ok(Arc::new(if order == PullOrder::OwnNode { client } else { client.with_meter(meter.clone()) }))
 }

@@ -187,7 +187,6 @@ async fn start_runtimes_and_kubelet(
     let images = settings.registries.require_signatures(images, &settings.data_dir, &process.meter);
     let images: Arc<dyn sampan_cri::ImageService> = Arc::new(PacedImages::new(images, process.meter.clone()));
     if images.has_linux() {
-        cluster.expect_linux_pods();
         guard_linux_pods(components, &policies, &cluster);
     }
     let mut config = sampan_kubelet::Config::new(
@@ -243,6 +242,7 @@ async fn start_kubelet(
     let runtime = releases.runtime.clone();
     let releases = releases.routes(settings, config.images.clone());
     config.local_pods.iter().for_each(|handlers| process.health.set_handlers(handlers));
+    let slices = config.services.own_slices.clone();
     let kubelet = Kubelet::new(config).await.with_context(|| "the node cannot start".to_owned())?;
     if spares_log_files(settings) {
         runtime.spare_log_files(Paths::new(&settings.data_dir.join("kubelet")).logs());
@@ -262,9 +262,17 @@ async fn start_kubelet(
         guard.route()
     });
     node_router.connect(
-        kubelet.server().merge(releases).merge(guard.unwrap_or_default()).merge(process.plans.route()),
+        kubelet
+            .server()
+            .merge(releases)
+            .merge(guard.unwrap_or_else(sampan_releases::Guard::absent_route))
+            .merge(process.plans.route()),
     );
-    node_router.open_pods(kubelet.is_pod());
+    // An endpoint may also be an unlisted port of a pod in the host's network, or a device that only this node reaches.
+    let is_pod = kubelet.is_pod();
+    node_router.open_pods(Arc::new(move |address| {
+        is_pod(address) || slices.as_ref().is_some_and(|slices| slices.has_own_endpoint(address))
+    }));
     sampan_process::diagnosis::start_metrics(components, settings, &kubelet);
     process.health.set_node(kubelet.readiness());
     components.start("node", time_to_stop(settings), |shutdown| async move {

@@ -5,13 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use sampan_cri::ImageService;
+use sampan_cri::{ImageLoader, ImageService, WriteArchive};
 use sampan_images::LinuxImage;
-use sampan_linux::LinuxImages;
 use sampan_releases::{Installer, LoadLinuxImage};
 use sampan_wasm::{ImageStore, WasmRuntime};
 
-use sampan_base::features::LINUX_CONTAINERS;
 use sampan_config::settings::NodeSettings;
 
 /// The WebAssembly runtime, its images, and the client that downloads them from servers.
@@ -26,7 +24,7 @@ impl WasmParts {
     /// The node's routes for the leader's calls. `images` are those of all its runtimes.
     pub(crate) fn routes(self, settings: &NodeSettings, images: Arc<dyn ImageService>) -> axum::Router {
         let mut load_linux = None;
-        if const { LINUX_CONTAINERS.is_built } && images.has_linux() {
+        if images.has_linux() {
             load_linux = crate::linux::images(settings).map(loader);
         }
         let Self { runtime, wasm, servers, .. } = self;
@@ -43,12 +41,11 @@ pub(crate) fn versions_file(settings: &NodeSettings) -> PathBuf {
     settings.data_dir.join("agent").join(sampan_agent::SITE_VERSIONS_FILE)
 }
 
-fn loader(images: LinuxImages) -> LoadLinuxImage {
+fn loader(images: Arc<dyn ImageLoader>) -> LoadLinuxImage {
     Box::new(move |image: LinuxImage, blobs: PathBuf| {
         let (images, name) = (images.clone(), image.name.clone());
         let id = image.for_this_machine().map(|platform| platform.id.to_string()).unwrap_or_default();
-        let archive: sampan_linux::WriteArchive =
-            Box::new(move |to: &mut dyn Write| image.write_archive(&blobs, to));
+        let archive: WriteArchive = Box::new(move |to: &mut dyn Write| image.write_archive(&blobs, to));
         async move { images.load(&name, &id, archive).await.map(drop) }.boxed()
     })
 }

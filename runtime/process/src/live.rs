@@ -1,6 +1,7 @@
 //! Reads from the API what [`sampan_readiness`] needs beside an object, for `sampan dev` and the dashboard.
 
 use sampan_manifests::{Applier, ApplyError};
+pub use sampan_util::json::text;
 use serde_json::Value;
 
 pub use sampan_readiness::references::is_path_segment;
@@ -24,11 +25,6 @@ pub fn typed_items(mut list: Value) -> Vec<Value> {
         item.entry("kind").or_insert_with(|| kind.as_str().into());
     }
     items
-}
-
-/// The string at a JSON pointer; empty if there is none.
-pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The elements of the array at a JSON pointer.

@@ -36,6 +36,12 @@ pub struct Liveness {
 }
 
 impl Liveness {
+    /// Ends all watching. A probe refers to its part, and the kubelet refers to this.
+    pub(crate) fn clear(&self) {
+        let parts = std::mem::take(&mut *self.parts.lock());
+        drop(parts);
+    }
+
     /// Watches the threads that run a runtime's tasks.
     pub fn watch_tasks(&self, name: &'static str, runtime: Handle) {
         self.watch(name, runtime, |runtime, probe| drop(runtime.spawn(async move { drop(probe) })));

@@ -9,17 +9,6 @@ use tracing_subscriber::{EnvFilter, fmt};
 use crate::diagnosis;
 use sampan_base::error::{CommandError, WithContext};
 
-/// The paths under which the modules of the crate `sampan` of version 0.4 are now.
-const MOVED_TARGETS: [&str; 7] = [
-    "sampan_base",
-    "sampan_config",
-    "sampan_process",
-    "sampan_node",
-    "sampan_roles",
-    "sampan_roles::server",
-    "sampan_dev",
-];
-
 /// Takes each formatted message in one write.
 struct LogFileWriter;
 
@@ -38,8 +27,7 @@ impl io::Write for LogFileWriter {
 pub fn init(level: &str) -> Result<(), CommandError> {
     let given = std::env::var("RUST_LOG").ok().filter(|filter| !filter.is_empty());
     let filter = directives(given.as_deref().unwrap_or(level));
-    let filter = EnvFilter::try_new(with_moved_targets(&filter))
-        .with_context(|| format!("log level {filter:?} is invalid"))?;
+    let filter = EnvFilter::try_new(&filter).with_context(|| format!("log level {filter:?} is invalid"))?;
     let is_terminal = io::IsTerminal::is_terminal(&io::stderr());
     tracing_subscriber::registry()
         .with(filter)
@@ -59,27 +47,6 @@ fn directives(given: &str) -> String {
     }
 }
 
-/// Repeats each directive for `sampan::MODULE` for the crates of the layers, so that filters which were written for
-/// version 0.4 select the same messages. `sampan` alone needs nothing: a target matches by its prefix.
-fn with_moved_targets(filter: &str) -> String {
-    let mut directives = Vec::new();
-    for directive in filter.split(',') {
-        if let Some(rest) = directive.strip_prefix("sampan::") {
-            let rest = rest
-                .replace("commands::enrollment", "agent::enrollment")
-                .replace("commands::agent", "agent")
-                .replace("cluster_facts", "cluster_cidrs");
-            directives.extend(MOVED_TARGETS.map(|path| format!("{path}::{rest}")));
-        }
-        // In earlier versions, the engine was a part of the host's crate.
-        if let Some(rest) = directive.strip_prefix("sampan_wasm") {
-            directives.push(format!("sampan_engine{rest}"));
-        }
-        directives.push(directive.to_owned());
-    }
-    directives.join(",")
-}
-
 #[cfg(test)]
 mod tests {
     use tracing::Level;
@@ -92,26 +59,5 @@ mod tests {
         let targets: Targets = directives("info").parse().unwrap();
         assert!(!targets.would_enable("wasmtime_wasi::p1", &Level::INFO));
         assert!(targets.would_enable("sampan_wasm", &Level::INFO));
-    }
-
-    #[test]
-    fn a_filter_of_an_earlier_version_selects_a_module_that_has_moved() {
-        for (filter, target, is_selected) in [
-            ("sampan=debug", "sampan_roles::server::setup", true),
-            ("warn,sampan::server=debug", "sampan_roles::server::setup", true),
-            ("warn,sampan::server=debug", "sampan_node::linux", false),
-            ("sampan::linux=debug", "sampan_node::linux", true),
-            ("sampan::auto_restore=debug", "sampan_roles::server::auto_restore", true),
-            ("sampan::data_dir=debug", "sampan_base::data_dir", true),
-            ("sampan::cluster_facts=debug", "sampan_roles::cluster_cidrs", true),
-            ("sampan::commands::agent=debug", "sampan_roles::agent", true),
-            ("sampan::commands::dashboard=debug", "sampan::commands::dashboard", true),
-            ("debug,sampan::mounts=warn", "sampan_process::mounts", false),
-            ("sampan_wasm=debug", "sampan_engine::artifact::cache", true),
-            ("sampan_wasm::artifact=debug", "sampan_engine::artifact::cache", true),
-        ] {
-            let targets: Targets = with_moved_targets(filter).parse().unwrap();
-            assert_eq!(targets.would_enable(target, &Level::DEBUG), is_selected, "{filter}: {target}");
-        }
     }
 }

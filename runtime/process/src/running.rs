@@ -33,12 +33,13 @@ pub struct RunningServices {
 impl RunningServices {
     /// The services of a machine with these settings. No task starts before [`Self::run`].
     pub fn new(mode: Mode, settings: &NodeSettings, supervisor: Supervisor) -> Self {
+        let meter = Meter::default();
         Self {
             supervisor,
             health: Health::default(),
-            plans: executor(mode, settings),
+            plans: executor(mode, settings, &meter),
             loopback: LoopbackRanges::new(settings.data_dir.join("agent/loopback.json")),
-            meter: Meter::default(),
+            meter,
         }
     }
 
@@ -69,6 +70,11 @@ impl RunningServices {
         let meter = self.meter.clone();
         let saved = runtime.spawn_blocking(move || meter.save());
         runtime.block_on(async { drop(tokio::time::timeout(Duration::from_secs(2), saved).await) });
+        if !self.supervisor.owns_process() {
+            // What is dropped with the parts may still need the runtime.
+            let _runtime = runtime.enter();
+            self.health.clear();
+        }
         // Blocked disk operations must not keep the process from ending.
         runtime.shutdown_timeout(Duration::from_secs(2));
         outcome
@@ -76,7 +82,7 @@ impl RunningServices {
 }
 
 /// The executor of this machine.
-fn executor(mode: Mode, settings: &NodeSettings) -> Executor {
+fn executor(mode: Mode, settings: &NodeSettings, meter: &Meter) -> Executor {
     let obstacle = "'sampan dev' and programs that embed sampan are replaced by hand";
     let mut arch = sampan_kubelet::node::describe::architecture().to_owned();
     if !sampan_base::features::CONTROL_PLANE.is_built {
@@ -90,5 +96,6 @@ fn executor(mode: Mode, settings: &NodeSettings) -> Executor {
         arch,
         obstacle: standalone::installed().is_none().then_some(obstacle),
         is_server: mode != Mode::Agent,
+        meter: meter.clone(),
     })
 }

@@ -15,7 +15,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use metrics::counter;
 use sampan_store::{Storage, StorageError};
 use sampan_util::error::chain;
 use tokio_util::sync::CancellationToken;
@@ -131,7 +130,9 @@ async fn follow(storage: Arc<EncryptedStorage>, file: PathBuf, mut in_use: Strin
                 "failure"
             }
         };
-        counter!("apiserver_encryption_config_controller_automatic_reloads_total", "status" => status)
-            .increment(1);
+        sampan_util::recorded::count(
+            "apiserver_encryption_config_controller_automatic_reloads_total",
+            &[("status", status)],
+        );
     }
 }

@@ -8,6 +8,7 @@ use sampan_api::meta::ObjectMeta;
 use sampan_api::scheme::{self, Resource};
 use sampan_api::status::Status;
 use sampan_api::time;
+use sampan_util::json::text;
 use serde_json::{Value, json};
 
 use super::bind;
@@ -154,10 +155,6 @@ async fn rules(call: &Call, review: &Value) -> Result<Value, Status> {
     }
     let (resources, paths) = call.state.authorizer.rules(&call.user, namespace).await;
     Ok(json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false}))
-}
-
-fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 fn strings(value: Option<&Value>) -> Vec<String> {

@@ -116,7 +116,6 @@ async fn chain(
         return page;
     }
     take_websocket_token(&mut parts.headers);
-    let upgrade = parts.extensions.remove::<OnUpgrade>();
     let claimed = caller.claimed();
     let user = match authn::authenticate(&state, caller, &parts.headers, &info).await {
         Ok(user) => user,
@@ -131,12 +130,18 @@ async fn chain(
     };
     if let Some(data) = state.page_data.as_ref().filter(|_| parts.method == Method::GET && !info.is_resource)
         && let Some(response) = data(
-            &parts.uri,
+            &parts,
             LocalService::new(Arc::clone(&state), user.clone()).read_by(Reader(Arc::clone(&account))),
         )
     {
+        if sampan_streaming::upgrade::wanted(&parts.headers).is_some()
+            && let Err(status) = account.become_stream(&user.name, crate::memory::cost::stream("")).await
+        {
+            return respond::status(&status);
+        }
         return response.await;
     }
+    let upgrade = parts.extensions.remove::<OnUpgrade>();
     let extended = if extension::is_for_router(&info) { state.extension.clone() } else { None };
     let long_running = info.is_long_running(&query) || extended.is_some();
     let log = state.audit.as_ref();

@@ -165,7 +165,9 @@ impl Account {
 
     /// Leases `bytes` for as long as this long-running request lasts, within its user's share.
     pub(crate) async fn become_stream(&self, user: &str, bytes: u64) -> Result<(), Status> {
-        let Some(connection) = &self.connection else { return Ok(()) };
+        // A watch that this process makes for a remote request counts as that request's.
+        let remote = self.reader.as_ref().map_or(self, |Reader(remote)| remote);
+        let Some(connection) = &remote.connection else { return Ok(()) };
         let pin = {
             let mut pin = connection.pin.lock();
             let new = || self.memory.pinned.get(&user.to_owned()).take(1).map(Arc::new);

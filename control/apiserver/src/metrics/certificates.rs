@@ -1,12 +1,13 @@
 //! How long the client certificates of requests are still valid.
 
-use metrics::{Histogram, histogram};
+use std::time::Duration;
+
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-pub(super) const EXPIRATION: &str = "apiserver_client_certificate_expiration_seconds";
+const EXPIRATION: &str = "apiserver_client_certificate_expiration_seconds";
 /// Kubernetes' buckets: from none to twelve months.
-pub(super) const BUCKETS: &[f64] = &[
+const BUCKETS: &[f64] = &[
     0.0,
     1800.0,
     3600.0,
@@ -24,23 +25,20 @@ pub(super) const BUCKETS: &[f64] = &[
 ];
 
 /// The expiry of a connection's client certificate in Unix seconds, if it has one.
-pub(crate) struct ClientCertificate(Option<(i64, Histogram)>);
+pub(crate) struct ClientCertificate(Option<i64>);
 
 impl ClientCertificate {
     pub(crate) fn of(chain: Option<&[CertificateDer<'_>]>) -> Self {
         let parsed = chain.and_then(|chain| X509Certificate::from_der(chain.first()?).ok());
-        Self(
-            parsed.map(|(_, certificate)| {
-                (certificate.validity().not_after.timestamp(), histogram!(EXPIRATION))
-            }),
-        )
+        Self(parsed.map(|(_, certificate)| certificate.validity().not_after.timestamp()))
     }
 
     /// Counts a request on the connection.
     pub(crate) fn count_request(&self) {
-        if let Some((expiry, histogram)) = &self.0 {
+        if let Some(expiry) = self.0 {
             let left = expiry.saturating_sub(jiff::Timestamp::now().as_second());
-            histogram.record(f64::from(i32::try_from(left).unwrap_or(i32::MAX)));
+            let left = Duration::from_secs(left.try_into().unwrap_or_default());
+            sampan_util::recorded::observe(EXPIRATION, BUCKETS, &[], left);
         }
     }
 }

@@ -1,22 +1,22 @@
-//! Metrics, rendered as Prometheus text: one recorder for the process, and each server's own series of resources.
+//! Metrics, rendered as Prometheus text: those of the process, and each server's own.
 
 mod certificates;
 mod request_record;
 mod requests;
 
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
 use http_body_util::BodyExt;
-use metrics::{Gauge, gauge};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 use sampan_api::scheme::Verb;
 use sampan_api::version::GIT_VERSION;
 use sampan_store::Storage;
 use sampan_util::exposition::{Exposition, MetricType};
+use sampan_util::recorded;
 
 use crate::body::Body;
 use crate::catalog::Catalog;
@@ -28,35 +28,6 @@ pub(crate) use request_record::{count_termination, exclude_from_sli};
 pub(crate) use requests::RequestMetrics;
 use requests::{Labels, Series};
 
-const BUCKETS: &[f64] = &[0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
-/// How often samples are folded into their buckets between scrapes.
-const UPKEEP: Duration = Duration::from_secs(30);
-
-/// The process's recorder. Where another one was installed before, there is nothing to render.
-fn handle() -> Option<&'static PrometheusHandle> {
-    static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
-    let made = HANDLE.get_or_init(|| {
-        let builder =
-            PrometheusBuilder::new().set_buckets_for_metric(Matcher::Suffix("_seconds".into()), BUCKETS);
-        let expiration = Matcher::Full(certificates::EXPIRATION.into());
-        let builder = builder.ok()?.set_buckets_for_metric(expiration, certificates::BUCKETS);
-        let recorder = builder.ok()?.build_recorder();
-        let handle = recorder.handle();
-        metrics::set_global_recorder(recorder).ok().map(|()| handle)
-    });
-    made.as_ref()
-}
-
-/// Installs the recorder, and keeps it small until `shutdown`.
-pub(crate) fn start(shutdown: tokio_util::sync::CancellationToken) {
-    let Some(handle) = handle() else { return };
-    sampan_util::spawn(async move {
-        while tokio::time::timeout(UPKEEP, shutdown.cancelled()).await.is_err() {
-            handle.run_upkeep();
-        }
-    });
-}
-
 /// The metrics as Prometheus text.
 pub(crate) async fn render(state: &ServerState) -> String {
     let mut text = render_own(state);
@@ -67,11 +38,6 @@ pub(crate) async fn render(state: &ServerState) -> String {
 }
 
 fn render_own(state: &ServerState) -> String {
-    #[expect(clippy::cast_precision_loss, reason = "a gauge is a floating point number")]
-    let float = |value: u64| value as f64;
-    gauge!("sampan_store_revision").set(float(state.storage.revision().0));
-    gauge!("sampan_watch_cache_revision").set(float(state.caches.progress()));
-    let mut text = handle().map(PrometheusHandle::render).unwrap_or_default();
     let catalog = state.catalog();
     // A request that began with an older catalog may have added a series since its resource was removed.
     state.requests.retain(&catalog.scheme);
@@ -79,9 +45,8 @@ fn render_own(state: &ServerState) -> String {
     state.requests.render(&mut own);
     render_resources(&catalog, &mut own);
     render_server(state, &mut own);
-    text.push_str(&own.finish());
-    text.push_str(&sampan_util::process::metrics());
-    text
+    recorded::render(&mut own);
+    own.finish() + &sampan_util::process::metrics()
 }
 
 /// Appends the server's version, the availability of aggregated APIs, and the quota.
@@ -96,6 +61,8 @@ fn render_server(state: &ServerState, out: &mut Exposition) {
     }
     let quota = &state.caches.quota;
     for (name, kind, value) in [
+        ("sampan_store_revision", MetricType::Gauge, state.storage.revision().0),
+        ("sampan_watch_cache_revision", MetricType::Gauge, state.caches.progress()),
         ("sampan_server_quota_backend_bytes", MetricType::Gauge, quota.limit()),
         ("sampan_server_quota_used_bytes", MetricType::Gauge, quota.used()),
         ("sampan_server_quota_refusals_total", MetricType::Counter, quota.refusals()),
@@ -131,14 +98,14 @@ pub(crate) struct InFlightRequest {
     series: Arc<Mutex<Series>>,
     begun: Instant,
     /// The gauge that counts it; `None` for a long-running request, which its series counts.
-    in_flight: Option<Gauge>,
+    in_flight: Option<Arc<AtomicU64>>,
     remarks: RequestRecord,
 }
 
 impl Drop for InFlightRequest {
     fn drop(&mut self) {
         match &self.in_flight {
-            Some(gauge) => gauge.decrement(1),
+            Some(gauge) => drop(gauge.fetch_sub(1, Relaxed)),
             None => self.series.lock().running -= 1,
         }
     }
@@ -166,11 +133,11 @@ impl InFlightRequest {
             None => Labels { verb, dry_run, ..Labels::default() },
         };
         let series = state.requests.series(labels);
-        let kind = if matches!(verb, "GET" | "LIST") { "readOnly" } else { "mutating" };
-        let in_flight =
-            (!long_running).then(|| gauge!("apiserver_current_inflight_requests", "request_kind" => kind));
+        let requests = &state.requests;
+        let gauge = if matches!(verb, "GET" | "LIST") { &requests.reading } else { &requests.mutating };
+        let in_flight = (!long_running).then(|| gauge.clone());
         match &in_flight {
-            Some(gauge) => gauge.increment(1),
+            Some(gauge) => drop(gauge.fetch_add(1, Relaxed)),
             None => series.lock().running += 1,
         }
         Self { series, begun: Instant::now(), in_flight, remarks: RequestRecord::default() }

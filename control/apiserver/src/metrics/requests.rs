@@ -1,15 +1,16 @@
-//! The metrics of requests, by resource and verb. They are not in the process's recorder, which cannot remove series:
+//! The metrics of requests, by resource and verb. They are not among those of the process, whose series never end:
 //! those of a custom resource must go with its definition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use sampan_api::scheme::Scheme;
 use sampan_util::exposition::{Exposition, Histogram, MetricType};
 
-use super::BUCKETS;
+use sampan_util::recorded::LATENCIES;
 
 const REQUESTS: &str = "apiserver_request_total";
 const LATENCY: &str = "apiserver_request_duration_seconds";
@@ -65,7 +66,7 @@ pub(super) struct Series {
 
 impl Default for Series {
     fn default() -> Self {
-        let (latency, sli) = (Histogram::new(BUCKETS), Histogram::new(BUCKETS));
+        let (latency, sli) = (Histogram::new(LATENCIES), Histogram::new(LATENCIES));
         Self { responses: Vec::new(), terminations: Vec::new(), latency, sli, running: 0 }
     }
 }
@@ -95,16 +96,22 @@ impl Series {
 
 /// See the module's description.
 #[derive(Debug, Default)]
-pub(crate) struct RequestMetrics(Mutex<BTreeMap<Labels, Arc<Mutex<Series>>>>);
+pub(crate) struct RequestMetrics {
+    series: Mutex<BTreeMap<Labels, Arc<Mutex<Series>>>>,
+    /// The short requests in progress that only read.
+    pub(super) reading: Arc<AtomicU64>,
+    /// The others.
+    pub(super) mutating: Arc<AtomicU64>,
+}
 
 impl RequestMetrics {
     pub(super) fn series(&self, labels: Labels) -> Arc<Mutex<Series>> {
-        Arc::clone(self.0.lock().entry(labels).or_default())
+        Arc::clone(self.series.lock().entry(labels).or_default())
     }
 
     /// Removes the series of resources that are no longer served.
     pub(crate) fn retain(&self, scheme: &Scheme) {
-        self.0.lock().retain(|labels, _| {
+        self.series.lock().retain(|labels, _| {
             labels.resource.is_empty()
                 || scheme.by_gvr(&labels.group, &labels.version, &labels.resource).is_some()
         });
@@ -112,7 +119,10 @@ impl RequestMetrics {
 
     /// Appends all series as Prometheus text.
     pub(super) fn render(&self, out: &mut Exposition) {
-        let live = self.0.lock();
+        out.family("apiserver_current_inflight_requests", MetricType::Gauge, "");
+        out.sample(&[("request_kind", "mutating")], self.mutating.load(Relaxed));
+        out.sample(&[("request_kind", "readOnly")], self.reading.load(Relaxed));
+        let live = self.series.lock();
         // Each series is copied once, so that the families agree with each other.
         let all: Vec<(&Labels, Series)> =
             live.iter().map(|(labels, series)| (labels, series.lock().clone())).collect();

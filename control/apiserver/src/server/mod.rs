@@ -293,7 +293,6 @@ impl ApiServer {
                 advertise: config.present_address.unwrap_or_else(|| Arc::new(move || advertise.clone())),
                 shutdown: shutdown.clone(),
             });
-            metrics::start(shutdown.clone());
             if mode == Mode::Primary {
                 let caches = Arc::clone(&state.caches);
                 sampan_util::spawn(event_limit::run(

@@ -95,6 +95,16 @@ impl Authorities {
         if has_any { Ok(()) } else { Err(TlsError::Authorities) }
     }
 
+    /// These certificates in DER. Unusable ones are skipped.
+    #[must_use]
+    pub fn from_der(certificates: &[Vec<u8>]) -> Self {
+        let mut authorities = Self::default();
+        for certificate in certificates {
+            authorities.add(certificate.as_slice().into());
+        }
+        authorities
+    }
+
     /// Whether nothing is trusted.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -214,7 +224,7 @@ pub fn provider() -> CryptoProvider {
 
 /// A PEM file that any editor may have written. Comments between its blocks may be in any encoding.
 fn ascii(file: &[u8]) -> Cow<'_, [u8]> {
-    sampan_util::text::decode(file).map_or(Cow::Borrowed(file), |text| Cow::Owned(text.into_bytes()))
+    sampan_util::text::lossy(file).into_owned().into_bytes().into()
 }
 
 fn digest(certificate: &[u8]) -> [u8; 32] {

@@ -186,7 +186,8 @@ fn invalid_files_are_refused() {
     assert!(matches!(identity("certificate", &own), Err(TlsError::Certificate)));
     let damaged = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     assert!(matches!(Authorities::from_pem(damaged.as_bytes()), Err(TlsError::Authorities)));
-    let wide: Vec<u8> = format!("{damaged}{own}{own}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let wide: Vec<u8> =
+        format!("\u{feff}{damaged}{own}{own}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(Authorities::from_pem(&wide).unwrap().roots.len(), 1);
 }
 

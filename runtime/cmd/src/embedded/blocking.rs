@@ -14,7 +14,7 @@ pub(super) async fn run<T: Send + 'static>(
 ) -> Result<T, Error> {
     let (report, outcome) = oneshot::channel();
     let thread = std::thread::Builder::new().name("sampan-call".to_owned()).stack_size(STACK_BYTES);
-    thread.spawn(move || drop(report.send(work()))).map_err(|error| Error::Operation(error.into()))?;
+    thread.spawn(move || drop(report.send(work()))).map_err(Error::operation)?;
     let outcome = outcome.await.map_err(|_| Error::Operation("its thread panicked".into()))?;
-    outcome.map_err(|error| Error::Operation(error.into()))
+    outcome.map_err(Error::operation)
 }

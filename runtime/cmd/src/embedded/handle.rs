@@ -15,7 +15,7 @@ use sampan_upgrade::{Directory, control};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
-use super::error::Error;
+use super::error::{Error, Rejection};
 use super::problem::Problem;
 use super::update::{Update, UpdateRule};
 use super::{blocking, services};
@@ -124,10 +124,12 @@ impl Handle {
             if image::is_agent(data_dir) {
                 return Err(CommandError::new("only a server installs a bundle"));
             }
-            let received =
-                Received::verify(data_dir, &file, &public_keys(&key)?).with_context(|| rejected(&file))?;
+            let received = Received::verify(data_dir, &file, &public_keys(&key)?);
+            let received = received.map_err(Rejection).with_context(|| rejected(&file))?;
             let inbox = received.offer(data_dir, rule.permission()).map_err(|error| match error {
-                OfferError::Refused { why, .. } => CommandError::caused(rejected(&file), why),
+                OfferError::Refused { why, .. } => {
+                    CommandError::caused(rejected(&file), Rejection(why.into()))
+                }
                 OfferError::Failed(error) => error,
             })?;
             Ok(Update::new(inbox, received.bundle, this.0.ended.clone()))

@@ -12,7 +12,8 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -20,13 +21,13 @@ use sampan_join::{NewToken, TokenRole};
 use sampan_kubelet::devices::Grant;
 use sampan_wasm::{CustomInterfaces, Interface};
 use tokio::sync::oneshot;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
-pub use self::error::Error;
+pub use self::error::{Error, ErrorKind};
 pub use self::handle::Handle;
 pub use self::problem::Problem;
 use self::services::Handler;
-pub use self::update::{Update, UpdateRule};
+pub use self::update::{Update, UpdatePhase, UpdateRule};
 use crate::operations::snapshot;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::features::{CONTROL_PLANE, DEVELOPMENT};
@@ -43,6 +44,9 @@ use sampan_roles::{agent, factory_reset, server};
 
 /// The kubeconfig's name in the data directory.
 const KUBECONFIG: &str = "kubeconfig.yaml";
+
+/// How long a stop waits for the hosts of the program's interfaces, after their pods have ended.
+const HOSTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether this program has called [`run_child_process`].
 static RUNS_CHILD_PROCESSES: AtomicBool = AtomicBool::new(false);
@@ -112,7 +116,7 @@ impl Builder {
     /// `acme.example/relay`, and only a container that has one in its limits can import the interface. Several interfaces may
     /// have the same resource; their counts add up.
     pub fn interface<I: Interface>(mut self, resource: &str, count: u16, implementation: I) -> Self {
-        if !self.interfaces.add(resource, implementation) {
+        if !self.interfaces.add(resource, count, implementation) {
             self.mistake.get_or_insert(format!("the node has an interface {} already", I::NAME));
         }
         // The units are counted as devices are. Their file is one that always exists, and gives access to nothing.
@@ -141,7 +145,7 @@ impl Builder {
     /// [`Error::Options`], or [`Error::Operation`] if, for example, the file is damaged or the passphrase is wrong. Also if it was
     /// restored, but lacks a sound copy of some data.
     pub async fn restore_snapshot(&self, file: &Path, passphrase: Option<&str>) -> Result<String, Error> {
-        let node = self.role().map_err(|error| Error::Options(error.into()))?.node().clone();
+        let node = self.role().map_err(Error::options)?.node().clone();
         let one = handle::snapshot_file(file, passphrase)?;
         blocking::run(move || {
             CONTROL_PLANE.require("a snapshot")?;
@@ -174,7 +178,7 @@ impl Builder {
     /// # Errors
     /// [`Error::Options`], or [`Error::Operation`]. If the deleting has begun, the next start finishes it.
     pub async fn factory_reset(&self, _: DeleteAllData) -> Result<(), Error> {
-        let reset = Reset::of(&mut self.role().map_err(|error| Error::Options(error.into()))?);
+        let reset = Reset::of(&mut self.role().map_err(Error::options)?);
         blocking::run(move || {
             check_unused(&reset.data_dir)?;
             reset.begin()?;
@@ -184,7 +188,7 @@ impl Builder {
     }
 
     /// Starts the server or agent, and waits until it is ready. An agent that has not joined yet waits for its
-    /// server without a limit; dropping the future stops it.
+    /// server without a limit; dropping the future stops it, as dropping a [`Cluster`] does.
     ///
     /// # Errors
     /// [`Error::Options`], or [`Error::Ended`] if, for example, a port or the data directory is in use.
@@ -193,13 +197,13 @@ impl Builder {
         let proxy = ProxySlot::default();
         let supervisor =
             Supervisor::Program { ready: ready.clone(), stop: stop.clone(), proxy: proxy.clone() };
-        let mut role = self.role().map_err(|error| Error::Options(error.into()))?;
+        let mut role = self.role().map_err(Error::options)?;
         // The handlers serve until the pods have ended.
         let (ended, stop) = (CancellationToken::new(), stop.drop_guard());
         let running = ended.clone().drop_guard();
         for (service, handler) in self.services {
             let listening = services::listen(&service, handler, ended.clone()).await;
-            role.node().local_services.push(listening.map_err(|error| Error::Options(error.into()))?);
+            role.node().local_services.push(listening.map_err(Error::options)?);
         }
         let kubeconfig = match &role {
             Role::Dev(settings, _) | Role::Server(settings) => settings.kubeconfig.clone(),
@@ -207,16 +211,19 @@ impl Builder {
         };
         let handle = Handle::new(role.node().clone(), kubeconfig, proxy, ended);
         let reset = Reset::of(&mut role);
+        let interfaces = role.node().interfaces.clone();
         let (report, outcome) = oneshot::channel();
         let thread = std::thread::Builder::new().name("sampan".to_owned()).stack_size(blocking::STACK_BYTES);
-        thread
+        let thread = thread
             .spawn(move || {
-                let outcome = role.run(supervisor);
+                let outcome = role.run(supervisor).map_err(Error::ended);
                 drop(running);
-                drop(report.send(outcome));
+                // A device that may be unsafe matters more than why the cluster has ended.
+                drop(report.send(await_hosts(interfaces).and(outcome)));
             })
-            .map_err(|error| Error::Ended(error.into()))?;
-        let mut cluster = Cluster { handle, reset, outcome, stop };
+            .map_err(Error::ended)?;
+        let mut cluster =
+            Cluster { handle, reset, outcome, thread: Thread { stop: stop.disarm(), handle: Some(thread) } };
         tokio::select! {
             () = ready.cancelled() => Ok(cluster),
             error = cluster.failed() => Err(error),
@@ -224,6 +231,7 @@ impl Builder {
     }
 
     fn role(&self) -> Result<Role, CommandError> {
+        sampan_resources::limits::keep_limit_of_open_files();
         let Self { command, data_dir, options, interfaces, units, mistake, .. } = self.clone();
         if let Some(mistake) = mistake {
             return Err(CommandError::new(mistake));
@@ -234,7 +242,10 @@ impl Builder {
             words.extend(["--write-kubeconfig".into(), data_dir.join(KUBECONFIG).into()]);
         }
         words.extend(options);
-        let mut role = match args::parse(words)?.command {
+        // Clap would print the help, and end the process.
+        let parser = args::command().disable_help_flag(true).disable_version_flag(true);
+        let parser = parser.mut_subcommands(|command| command.disable_help_flag(true));
+        let mut role = match args::parse_with(parser, words)?.command {
             Command::Dev(args) => {
                 DEVELOPMENT.require("a development cluster")?;
                 Role::Dev(Box::new(Settings::dev(args.cluster)?), LocalRegistry::embedded(&args.registry))
@@ -297,13 +308,30 @@ impl Role {
     }
 }
 
-/// A running server or agent. Dropping it begins an orderly stop; [`Cluster::stop`] also waits for its end.
+/// A running server or agent. Dropping it stops it too, but blocks the thread meanwhile, and reports no error.
 #[derive(Debug)]
 pub struct Cluster {
     handle: Handle,
     reset: Reset,
-    outcome: oneshot::Receiver<Result<(), CommandError>>,
-    stop: DropGuard,
+    outcome: oneshot::Receiver<Result<(), Error>>,
+    thread: Thread,
+}
+
+/// The thread of a [`Cluster`].
+#[derive(Debug)]
+struct Thread {
+    stop: CancellationToken,
+    handle: Option<JoinHandle<()>>,
+}
+
+/// The program may be about to end, and the hosts of its interfaces must first make their devices safe.
+impl Drop for Thread {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        if let Some(handle) = self.handle.take() {
+            drop(handle.join());
+        }
+    }
 }
 
 impl Cluster {
@@ -368,9 +396,12 @@ impl Cluster {
     /// Stops the pods within their grace period, then all components, and releases ports and data directory.
     ///
     /// # Errors
-    /// [`Error::Ended`] if it had ended by itself, or its database could not be closed.
+    /// [`Error::InterfaceHeld`] if a host has not been dropped ten seconds later. [`Error::Ended`] if it had ended by itself, or
+    /// its database could not be closed.
     pub async fn stop(mut self) -> Result<(), Error> {
-        drop(self.stop);
+        self.thread.stop.cancel();
+        // A caller that gives up waiting, as with a timeout, must not be blocked by the drop.
+        self.thread.handle.take();
         outcome(&mut self.outcome).await
     }
 
@@ -378,14 +409,18 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::Operation`]; it has stopped then too. If the reset was recorded, the next start finishes it, as it does after a
-    /// power cut.
+    /// power cut. After [`Error::InterfaceHeld`], the reset is complete.
     pub async fn factory_reset(self, _: DeleteAllData) -> Result<(), Error> {
         let (beginning, finishing) = (self.reset.clone(), self.reset.clone());
         let begun = blocking::run(move || beginning.begin()).await;
-        // It no longer matters whether the database was closed.
-        drop(self.stop().await);
+        let stopped = self.stop().await;
         begun?;
-        blocking::run(move || finishing.finish()).await
+        blocking::run(move || finishing.finish()).await?;
+        match stopped {
+            Err(Error::InterfaceHeld(_)) => stopped,
+            // It no longer matters whether the database was closed.
+            _ => Ok(()),
+        }
     }
 }
 
@@ -395,21 +430,32 @@ struct Reset {
     data_dir: PathBuf,
     storage_dir: PathBuf,
     bundle: Option<FactoryBundle>,
+    device_settings: Option<PathBuf>,
 }
 
 impl Reset {
     fn of(role: &mut Role) -> Self {
-        let bundle = match role {
-            Role::Dev(settings, _) | Role::Server(settings) => settings.factory.clone(),
-            Role::Agent(_) => None,
+        let (bundle, device_settings) = match role {
+            Role::Dev(settings, _) | Role::Server(settings) => {
+                (settings.factory.clone(), settings.device_settings.clone())
+            }
+            Role::Agent(_) => (None, None),
         };
         let node = role.node();
-        Self { data_dir: node.data_dir.clone(), storage_dir: node.storage_dir.clone(), bundle }
+        Self {
+            data_dir: node.data_dir.clone(),
+            storage_dir: node.storage_dir.clone(),
+            bundle,
+            device_settings,
+        }
     }
 
     fn begin(&self) -> Result<(), CommandError> {
-        // Without its bundle, the machine would not start again.
+        // Without its bundle or its settings, the machine would not start again.
         self.bundle.iter().try_for_each(server::factory_bundle::verify)?;
+        if let Some(file) = &self.device_settings {
+            sampan_bundle::read_variables(file).with_context(|| "nothing was deleted".to_owned())?;
+        }
         factory_reset::begin(&self.data_dir, &self.storage_dir)
     }
 
@@ -419,13 +465,27 @@ impl Reset {
 }
 
 /// Waits for the end of the cluster's thread. An error is returned once.
-async fn outcome(receiver: &mut oneshot::Receiver<Result<(), CommandError>>) -> Result<(), Error> {
+async fn outcome(receiver: &mut oneshot::Receiver<Result<(), Error>>) -> Result<(), Error> {
     if receiver.is_terminated() {
         return Ok(());
     }
     receiver
         .await
         .with_context(|| "the server's or agent's thread panicked".to_owned())
-        .flatten()
-        .map_err(|error| Error::Ended(error.into()))
+        .map_err(Error::ended)?
+}
+
+/// Waits until the hosts of all ended pods have been dropped. It blocks, because the cluster's runtime is gone by then.
+fn await_hosts(interfaces: CustomInterfaces) -> Result<(), Error> {
+    interfaces.end();
+    let deadline = Instant::now() + HOSTS_TIMEOUT;
+    while let Some(held) = interfaces.overdue().pop() {
+        if Instant::now() > deadline {
+            return Err(Error::InterfaceHeld(held.into()));
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    // The program may expect its interfaces to be gone as soon as it has the outcome.
+    drop(interfaces);
+    Ok(())
 }

@@ -72,12 +72,15 @@ async fn invalid_options_are_named_and_nothing_starts() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     for (name, value, part) in [
-        ("colour", "red", "--colour"),
+        ("colour", "red", "'colour'"),
         ("max-pods", "many", "many"),
         ("container-runtime-endpoint", "/nowhere.sock", "run_child_process"),
     ] {
         let error = Cluster::builder(&data).option(name, value).start().await.unwrap_err();
         assert!(matches!(error, Error::Options(_)) && chain(&error).contains(part), "{error:?}");
+    }
+    for flag in ["help", "version"] {
+        assert!(matches!(Cluster::builder(&data).flag(flag).start().await, Err(Error::Options(_))));
     }
     assert!(!data.exists());
 }

@@ -30,7 +30,7 @@ mod bindings {
 }
 
 /// A command that calls the interface once. It was built for an earlier version.
-const GUEST: &str = r#"(component
+pub(crate) const GUEST: &str = r#"(component
     (import "test:device/probe@1.0.0" (instance $probe (export "act" (func))))
     (core func $act (canon lower (func $probe "act")))
     (core module $main
@@ -40,13 +40,22 @@ const GUEST: &str = r#"(component
     (func $run (result (result)) (canon lift (core func $main "run")))
     (instance $cli (export "run" (func $run)))
     (export "wasi:cli/run@0.2.0" (instance $cli)))"#;
-const RESOURCE: &str = "example.com/probe";
+pub(crate) const RESOURCE: &str = "example.com/probe";
 
 /// Records its callers, and misbehaves as the name of the calling pod says.
 #[derive(Clone, Default)]
-struct Probe(Arc<Mutex<Vec<String>>>);
+pub(crate) struct Probe(pub(crate) Arc<Mutex<Vec<String>>>);
 
-struct Call {
+impl Probe {
+    /// Hangs until the test lets it go on.
+    fn hang(&self) {
+        while !self.0.lock().contains(&"go on".to_owned()) {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+pub(crate) struct Call {
     probe: Probe,
     caller: Caller,
     charge: Option<Charge>,
@@ -74,7 +83,15 @@ impl probe::Host for Call {
         match self.caller.pod() {
             "panics" => panic!("the driver has a bug"),
             "waits" => std::future::pending().await,
-            "blocks" => self.caller.blocking(|| std::thread::sleep(TEST_TIMEOUT * 10)).await?,
+            "blocks" => {
+                let (probe, caller) = (self.probe.clone(), self.caller.clone());
+                let work = move || {
+                    futures::executor::block_on(caller.ended());
+                    probe.0.lock().push("its caller has ended".to_owned());
+                    probe.hang();
+                };
+                self.caller.blocking(work).await?;
+            }
             "panics-aside" => self.caller.blocking(|| panic!("the bus has a bug")).await?,
             "leaves-work" => {
                 let probe = self.probe.clone();
@@ -97,7 +114,7 @@ impl Drop for Call {
         match self.caller.pod() {
             // A second panic during the first one must not abort the process.
             "panics" => panic!("the driver has another bug"),
-            "waits" => std::thread::sleep(TEST_TIMEOUT * 10),
+            "waits" => self.probe.hang(),
             "leaves-work" => self.probe.0.lock().push("switched off".to_owned()),
             _ => {}
         }
@@ -106,6 +123,11 @@ impl Drop for Call {
 
 /// Runs a test beside a cluster, as an ordinary user.
 fn with_cluster(probe: Probe, test: impl AsyncFnOnce(&Cluster)) {
+    stop_after(RESOURCE, probe, test).unwrap();
+}
+
+/// The same, with the outcome of the cluster's stop. A host that outlives its cluster holds `resource` in the whole process.
+fn stop_after(resource: &str, probe: Probe, test: impl AsyncFnOnce(&Cluster)) -> Result<(), Error> {
     let run = async move {
         let (directory, range) = (NodeDirectory::new(), range());
         directory.assign_loopback_ranges();
@@ -115,27 +137,28 @@ fn with_cluster(probe: Probe, test: impl AsyncFnOnce(&Cluster)) {
             .option("ingress-https-port", "0")
             .option("cluster-cidr", &range)
             .option("service-cidr", services(&range))
-            .interface(RESOURCE, 2, probe)
+            .interface(resource, 2, probe)
             .service("default/firmware", async |request: Request<Bytes>| {
                 assert_ne!(request.uri().path(), "/panic");
                 Response::new(format!("{} with {} bytes", request.uri(), request.body().len()).into())
             });
         let cluster = builder.start().await.unwrap();
         tokio::time::timeout(TEST_TIMEOUT * 3, test(&cluster)).await.unwrap();
-        cluster.stop().await.unwrap();
+        let stopped = cluster.stop().await;
 
         // A running node takes a listing for a log collector, and gives the short logs their files.
         let logs = directory.data_dir().join("kubelet/logs");
         std::fs::remove_dir_all(&logs).unwrap();
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert!(!logs.exists(), "the stopped node has written to its directory");
+        stopped
     };
     // Each test has a thread of its own.
     Privileges::usual().limit_this_thread().unwrap();
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(run);
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(run)
 }
 
-fn pod(name: &str, container: &Value) -> String {
+pub(crate) fn pod(name: &str, container: &Value) -> String {
     let spec =
         json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [container]});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}).to_string()
@@ -148,7 +171,7 @@ async fn until(mut holds: impl AsyncFnMut() -> bool) {
 }
 
 /// Waits until a pod's status has this text.
-async fn until_status(pods: &Api<Pod>, name: &str, text: &str) {
+pub(crate) async fn until_status(pods: &Api<Pod>, name: &str, text: &str) {
     let status = async || json!(pods.get(name).await.unwrap().status).to_string();
     let waited = tokio::time::timeout(TEST_TIMEOUT, until(async || status().await.contains(text))).await;
     assert!(waited.is_ok(), "{name} lacks {text}: {}", status().await);
@@ -201,11 +224,68 @@ fn only_granted_pods_call_an_interface_and_a_bad_call_harms_its_caller_alone() {
             pods.delete(name, &DeleteParams::default()).await.unwrap();
             until(async || pods.get_opt(name).await.unwrap().is_none()).await;
         }
+        until_status(&pods, "works", "still holds example.com/probe").await;
+        let problems = handle.problems().await.unwrap();
+        let held = problems.iter().filter(|problem| problem.reason() == "InterfaceHeld");
+        assert!(held.clone().any(|problem| problem.message().contains("default/blocks")), "{problems:?}");
+        probe.0.lock().push("go on".to_owned());
         until_status(&pods, "works", "Succeeded").await;
-        let callers = ["panics", "panics-aside", "holds", "waits", "blocks", "works"]
-            .map(|name| format!("default/{name}/c"));
-        assert_eq!(*probe.0.lock(), callers);
+        let callers =
+            ["panics", "panics-aside", "holds", "waits", "blocks"].map(|name| format!("default/{name}/c"));
+        assert_eq!(probe.0.lock()[..5], callers);
+        assert_eq!(probe.0.lock()[5..], ["its caller has ended", "go on", "default/works/c"]);
     });
+}
+
+/// Starts a pod that takes both units of a resource.
+async fn start_holder(cluster: &Cluster, name: &str, resource: &str) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, wat::parse_str(GUEST).unwrap()).unwrap();
+    cluster.handle().import_image("guest", file.path()).await.unwrap();
+    let granted = json!({"name": "c", "image": "guest", "resources": {"limits": {resource: 2}}});
+    cluster.handle().apply(&pod(name, &granted)).await.unwrap();
+}
+
+/// Runs a pod whose host hangs in its `Drop`.
+async fn start_hanging_host(cluster: &Cluster, resource: &str, probe: &Probe) {
+    start_holder(cluster, "waits", resource).await;
+    until(async || !probe.0.lock().is_empty()).await;
+}
+
+#[test]
+fn a_stop_waits_for_a_slow_host() {
+    let (resource, probe) = ("example.com/slow", Probe::default());
+    let stopped = stop_after(resource, probe.clone(), async |cluster| {
+        start_hanging_host(cluster, resource, &probe).await;
+        let probe = probe.clone();
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_secs(7));
+            probe.0.lock().push("go on".to_owned());
+        });
+    });
+    stopped.unwrap();
+    assert_eq!(*probe.0.lock(), ["default/waits/c", "go on"]);
+}
+
+#[test]
+fn a_host_that_hangs_fails_the_stop_and_keeps_its_unit_from_the_next_cluster() {
+    let (resource, probe) = ("example.com/hanging", Probe::default());
+    let stopped = stop_after(resource, probe.clone(), async |cluster| {
+        start_hanging_host(cluster, resource, &probe).await
+    });
+    let (error, held) = (stopped.unwrap_err(), "pod default/waits still holds example.com/hanging");
+    assert!(matches!(error, Error::InterfaceHeld(_)), "{error:?}");
+    assert!(chain(&error).contains(held), "{error:?}");
+
+    let next = async |cluster: &Cluster| {
+        let pods: Api<Pod> = Api::default_namespaced(cluster.client().await.unwrap());
+        start_holder(cluster, "works", resource).await;
+        until_status(&pods, "works", held).await;
+        probe.0.lock().push("go on".to_owned());
+        until_status(&pods, "works", "Succeeded").await;
+    };
+    stop_after(resource, probe.clone(), next).unwrap();
+    assert_eq!(*probe.0.lock(), ["default/waits/c", "go on", "default/works/c"]);
 }
 
 async fn call(handle: &Handle, url: &str, body: Vec<u8>) -> Result<Response<Bytes>, Error> {

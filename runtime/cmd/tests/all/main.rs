@@ -30,6 +30,8 @@ mod distribution;
 mod dual_stack;
 mod embedded;
 mod embedded_firmware;
+#[cfg(target_os = "linux")]
+mod embedded_process;
 #[path = "../../../../control/apiserver/tests/all/es256.rs"]
 mod es256;
 mod etcd;

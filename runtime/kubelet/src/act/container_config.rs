@@ -38,6 +38,9 @@ pub enum ConfigError {
     /// A `subPathExpr` names variables that the container lacks.
     #[error("missing value for \"{}\"", .0.join("\", \""))]
     UndefinedVariables(Vec<String>),
+    /// A `subPathExpr` gives more than a path may have.
+    #[error("a subPathExpr may give 4096 bytes at most")]
+    SubPathTooLong,
     /// A `subPath` cannot be mounted.
     #[error(transparent)]
     SubPath(#[from] SubPathError),
@@ -351,14 +354,18 @@ async fn create_mount_points(request: Request<'_>, mounts: &[Mount]) -> Result<(
 
 /// Expands a `subPathExpr`. Every variable in it needs a value, or the container would get more of the volume than its part.
 fn sub_path_expr(expression: &str, built: &ProcessSpec) -> Result<String, ConfigError> {
+    /// Linux' `PATH_MAX`.
+    const MAX_PATH_BYTES: usize = 4096;
+
     let missing = std::cell::RefCell::new(Vec::new());
-    let path = env::expand(expression, |name| {
+    let path = env::expand(expression, &mut { MAX_PATH_BYTES }, |name| {
         let value = built.env.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone());
         if value.as_ref().is_none_or(String::is_empty) {
             missing.borrow_mut().push(name.to_owned());
         }
         value
     });
+    let path = path.map_err(|_| ConfigError::SubPathTooLong)?;
     let missing = missing.into_inner();
     if missing.is_empty() { Ok(path) } else { Err(ConfigError::UndefinedVariables(missing)) }
 }

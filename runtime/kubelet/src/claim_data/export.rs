@@ -33,7 +33,7 @@ pub(super) async fn serve(State(this): State<Arc<ClaimData>>, uri: Uri) -> Respo
         Err(error) => return (StatusCode::CONFLICT, error.to_string()).into_response(),
     };
     let (sender, pieces) = mpsc::channel(1);
-    match spawn(move || this.export(&directory, &uri, &sender)) {
+    match spawn(move || this.export(&directory, &sender)) {
         Ok(()) => Body::from_stream(ReceiverStream::new(pieces).map(io::Result::Ok)).into_response(),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
     }
@@ -57,18 +57,14 @@ impl ClaimData {
         }
     }
 
-    fn export(&self, directory: &Path, uri: &Uri, sender: &mpsc::Sender<Bytes>) {
+    fn export(&self, directory: &Path, sender: &mpsc::Sender<Bytes>) {
         let mut encoder = Encoder(BufWriter::with_capacity(PIECE, Pipe(sender)));
         let size = sampan_archive::measure(directory);
         let work = self.work();
         let sent = self.check_data_cap(size.bytes).and_then(|()| {
             let work = Some((work.as_path(), self.reserve()));
-            let mut sink = WithinCap { this: self, encoder: &mut encoder };
-            // A server before version 0.7 cannot read revisions.
-            match parameter(uri, sampan_volumes::data::REVISIONS).as_str() {
-                "true" => self.capture(directory, work, &mut Revisions::new(sink)),
-                _ => self.capture(directory, work, &mut sink),
-            }
+            let sink = WithinCap { this: self, encoder: &mut encoder };
+            self.capture(directory, work, &mut Revisions::new(sink))
         });
         // If these fail, the client is gone.
         if let Err(error) = sent {

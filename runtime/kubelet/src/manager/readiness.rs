@@ -26,8 +26,6 @@ pub struct PodReadiness {
     pub name: String,
     /// Whether it is ready, whatever problems its programs report.
     pub is_ready: bool,
-    /// Whether one of these is with its own settings.
-    pub has_invalid_settings: bool,
     /// Whether the node has rejected or evicted it.
     pub has_failed: bool,
 }
@@ -118,12 +116,10 @@ fn describe(slot: &Slot) -> Option<PodReadiness> {
         return None;
     }
     let observed = serde_json::json!({"status": own});
-    let has_invalid_settings = sampan_readiness::has_invalid_settings(&observed);
     Some(PodReadiness {
         uid: spec::uid(pod).to_owned(),
         name: format!("{}/{}", spec::namespace(pod), spec::name(pod)),
         is_ready: !spec::is_terminal(phase) && sampan_readiness::runtime_readiness(&observed).is_ready(),
-        has_invalid_settings,
         has_failed: spec::is_terminal(phase),
     })
 }

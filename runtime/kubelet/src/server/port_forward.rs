@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use hyper_util::rt::TokioIo;
 use sampan_cri::{ContainerRuntime, SandboxId};
 use sampan_http::buffers::copy::{IDLE_CONNECTION, copy_bidirectional};
+use sampan_http::buffers::relayed::Relayed;
 use sampan_http::buffers::{Reservation, socket};
 use sampan_streaming::upgrade;
 use tokio::net::TcpStream;
@@ -88,18 +89,13 @@ async fn connect(
     if let Some(sandbox) = &found.sandbox
         && let Ok(Some(pod)) = runtime.connect(sandbox, port).await
     {
-        drop(pod.set_nodelay(true));
         return Ok(pod);
     }
     let mut why = String::new();
     for address in &found.addresses {
         let to = SocketAddr::new(*address, port);
         match socket::connect(to).await {
-            Ok(pod) => {
-                // Without TCP_NODELAY the connection works too, only slower.
-                drop(pod.set_nodelay(true));
-                return Ok(pod);
-            }
+            Ok(pod) => return Ok(pod),
             Err(error) => {
                 let error = match error.kind() {
                     std::io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
@@ -113,13 +109,13 @@ async fn connect(
 }
 
 /// Copies bytes until both sides have ended. If the connection breaks, the pod gets a reset instead of an end.
-async fn copy_streams(upgrade: hyper::upgrade::OnUpgrade, mut pod: TcpStream, _memory: Reservation) {
+async fn copy_streams(upgrade: hyper::upgrade::OnUpgrade, pod: TcpStream, _memory: Reservation) {
+    let mut pod = Relayed::server(pod);
     let carried = match upgrade.await {
         Ok(connection) => copy_bidirectional(&mut TokioIo::new(connection), &mut pod, &PORTS).await,
         Err(error) => Err(std::io::Error::other(error)),
     };
     if let Err(error) = carried {
         tracing::debug!(%error, "port-forward connection to a pod failed");
-        drop(pod.set_zero_linger());
     }
 }

@@ -353,11 +353,7 @@ fn is_gone(error: &kube::Error) -> bool {
 
 /// Whether a conflict is about the precondition on the UID. Any other is a concurrent write, and is retried.
 fn is_uid_conflict(status: &kube::core::Status) -> bool {
-    let mut causes = status.details.iter().flat_map(|details| &details.causes);
-    // Servers up to 0.4 send no cause, only Kubernetes' messages for an update and for a deletion.
-    let legacy = ["UID in precondition", "UID in the precondition"];
-    causes.any(|cause| cause.field == "metadata.uid")
-        || legacy.iter().any(|text| status.message.contains(text))
+    status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.field == "metadata.uid")
 }
 
 fn version(pod: &Pod) -> u64 {
@@ -410,8 +406,6 @@ mod tests {
         for (code, message, causes, expected) in [
             (404, "", none(), true),
             (409, "any words", cause.clone(), true),
-            (409, "Precondition failed: UID in precondition: a, UID in object meta: b", none(), true),
-            (409, "the UID in the precondition (a) does not match the UID in record (b)", none(), true),
             (
                 409,
                 "Operation cannot be fulfilled on pods \"squid\": the object has been modified",

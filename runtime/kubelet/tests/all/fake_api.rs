@@ -286,7 +286,7 @@ impl State {
         if let Some(uid) = body["metadata"]["uid"].as_str()
             && object["metadata"]["uid"] != uid
         {
-            return status(409, "Conflict", "Precondition failed: UID in precondition does not match");
+            return uid_conflict();
         }
         let mut patched = object.clone();
         merge(&mut patched, body);
@@ -304,7 +304,7 @@ impl State {
         if let Some(uid) = body["preconditions"]["uid"].as_str()
             && object["metadata"]["uid"] != uid
         {
-            return status(409, "Conflict", "Precondition failed: UID in precondition does not match");
+            return uid_conflict();
         }
         assert_eq!(body["gracePeriodSeconds"], 0, "a node deletes only pods that have ended");
         self.note(&Method::DELETE, path);
@@ -385,6 +385,14 @@ fn status(code: u16, reason: &str, message: &str) -> Response<Body> {
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
             "reason": reason, "message": message, "code": code
         }),
+    )
+}
+
+fn uid_conflict() -> Response<Body> {
+    let details = json!({"causes": [{"reason": "FieldValueInvalid", "field": "metadata.uid"}]});
+    answer(
+        409,
+        &json!({"kind": "Status", "status": "Failure", "reason": "Conflict", "code": 409, "details": details}),
     )
 }
 

@@ -228,7 +228,6 @@ impl ImageVolumes for PacedImages {
 #[cfg(test)]
 mod tests {
     use sampan_cri::testing::FakeImages;
-    use sampan_linux::{Client, CompositeImages, LinuxImages};
     use sampan_meter::{Cap, Plan};
 
     use super::*;
@@ -286,8 +285,11 @@ mod tests {
         assert!(begun.elapsed().is_zero());
     }
 
+    #[cfg(feature = "linux-containers")]
     #[tokio::test(start_paused = true)]
     async fn pulls_without_the_linux_runtime_have_pauses_that_end_with_its_return() {
+        use sampan_linux::{Client, CompositeImages, LinuxImages};
+
         let (_, fake, meter) = images();
         let beside = |linux: Arc<dyn ImageService>| {
             PacedImages::new(Arc::new(CompositeImages::new(fake.clone(), linux)), meter.clone())

@@ -16,6 +16,7 @@ use sampan_api::scheme::Resource;
 use sampan_api::status::Status;
 use sampan_cel::Budget;
 use sampan_util::error::chain;
+use sampan_util::recorded::{self, LATENCIES};
 use serde_json::Value;
 
 use super::change::{ChangeError, MutationPass, apply_change, versioned_object};
@@ -77,15 +78,14 @@ impl MatchedWebhook {
             Ok(answer) => answer.refusal.is_some(),
             Err(_) => text(webhook, "failurePolicy") != "Ignore",
         };
-        let calls = metrics::histogram!(
-            "apiserver_admission_webhook_admission_duration_seconds",
-            "name" => text(webhook, "name").to_owned(),
-            "operation" => review.operation.as_str(),
-            "rejected" => rejected.to_string(),
+        let labels = [
+            ("name", text(webhook, "name")),
+            ("operation", review.operation.as_str()),
+            ("rejected", if rejected { "true" } else { "false" }),
             // Only mutating webhooks have this field.
-            "type" => if webhook.get("reinvocationPolicy").is_some() { "admit" } else { "validating" },
-        );
-        calls.record(took);
+            ("type", if webhook.get("reinvocationPolicy").is_some() { "admit" } else { "validating" }),
+        ];
+        recorded::observe("apiserver_admission_webhook_admission_duration_seconds", LATENCIES, &labels, took);
         crate::metrics::exclude_from_sli(took);
     }
 }

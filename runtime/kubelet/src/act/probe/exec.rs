@@ -25,8 +25,12 @@ pub(super) async fn run(
         let variable = target.container.env.iter().flatten().rfind(|variable| variable.name == name)?;
         Some(variable.value.clone().unwrap_or_default())
     };
-    let command: Vec<String> =
-        action.command.iter().flatten().map(|word| crate::env::expand(word, lookup)).collect();
+    let mut room = crate::env::MAX_BYTES;
+    let words = action.command.iter().flatten().map(|word| crate::env::expand(word, &mut room, lookup));
+    let command: Vec<String> = match words.collect() {
+        Ok(command) => command,
+        Err(error) => return ProbeResult::Failure(error.to_string()),
+    };
     let shown = command.join(" ");
     let runtime = &context.config.runtime;
     let mut result = runtime.exec_sync(target.id, command.clone(), limit).await;
