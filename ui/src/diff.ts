@@ -1,4 +1,4 @@
-// The difference between two texts by lines, and a three-way merge. Pure.
+// The difference between two texts by lines. Pure.
 
 /** Replaces the lines from `start` up to `end` of the old text by `lines`. */
 export type Hunk = { start: number; end: number; lines: string[] };
@@ -37,19 +37,4 @@ export function diff(before: string[], after: string[]): Hunk[] {
     }
     return hunks;
   }
-}
-
-/** Applies the changes of both texts to their common base; nothing if they change the same or adjacent lines differently. */
-export function merge(base: string, mine: string, theirs: string): string | undefined {
-  const lines = base.split("\n");
-  const hunks = [mine, theirs].flatMap((text) => diff(lines, text.split("\n"))).sort((a, b) => a.start - b.start);
-  const parts: string[][] = [];
-  let previous: Hunk | undefined;
-  for (const hunk of hunks) {
-    if (JSON.stringify(hunk) === JSON.stringify(previous)) continue;
-    if (previous && hunk.start <= previous.end) return undefined;
-    parts.push(lines.slice(previous?.end ?? 0, hunk.start), hunk.lines);
-    previous = hunk;
-  }
-  return [...parts, lines.slice(previous?.end ?? 0)].flat().join("\n");
 }

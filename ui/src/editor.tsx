@@ -1,19 +1,25 @@
 // Shows an object as YAML, and lets the user change it after a look at the diff. A Secret's values are masked.
-import { useEffect, useMemo, useState } from "preact/hooks";
-import { type ObjectRef, objectPath } from "./api";
+import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { type Json, type ObjectRef, objectPath } from "./api";
 import { Confirm } from "./dialog";
 import { DiffView } from "./diff-view";
-import { type Draft, type Outcome, editable, submit } from "./edit";
-import { useAction } from "./hooks";
+import { type Edit, ObjectText, type Outcome, editable, rebase, submit } from "./edit";
+import { useAction, usePoll } from "./hooks";
 import { isKind, secrets } from "./kinds";
-import { loadYaml } from "./manifest";
-import { Masks, refuseMasks } from "./masks";
+import { isEqual, loadStored } from "./manifest";
 import { Checkbox, Loading, Notice, Problem } from "./parts";
 import { useAllowed } from "./permissions";
 
 export function YamlField({ value, readOnly, onInput }: { value: string; readOnly?: boolean; onInput: (text: string) => void }) {
+  const field = useRef<HTMLTextAreaElement>(null);
+  // A newer object replaces the text, which would otherwise move the cursor to the end.
+  const { selectionStart = 0, selectionEnd = 0, value: shown = value } = field.current ?? {};
+  useLayoutEffect(() => {
+    if (shown !== value) field.current?.setSelectionRange(selectionStart, selectionEnd);
+  });
   return (
     <textarea
+      ref={field}
       class="textarea h-[60dvh] w-full font-mono text-xs leading-5 whitespace-pre"
       aria-label="YAML"
       spellcheck={false}
@@ -29,101 +35,129 @@ export function Warnings({ warnings }: { warnings: string[] }) {
   return warnings.length ? <Notice type="warning">{warnings.join("\n")}</Notice> : null;
 }
 
-/** Keeps an unsaved edit while it is not shown. An unedited text is loaded again each time it is shown. */
-export function Editor({ target, isShown }: { target: ObjectRef; isShown: boolean }) {
+/** The user's text, and the stored object from which it was made. */
+type Draft = { base: Json; text: string };
+
+/**
+ * Follows the object, whose resource version is `version`, until the user types. It keeps an unsaved edit while it is not shown,
+ * and while the object does not exist: `kubectl replace --force` deletes it for a moment.
+ */
+export function Editor({ target, version, isShown }: { target: ObjectRef; version?: string; isShown: boolean }) {
   const isSecret = isKind(target.kind, secrets);
-  const masks = useMemo(() => new Masks(), []);
+  const texts = useMemo(() => new ObjectText(isSecret), []);
   const [isMasked, setMasked] = useState(isSecret);
-  // `typed` is the field's content after an edit. It is not masked again at each key, which would hide what the user types.
-  const [draft, setDraft] = useState<Draft & { typed?: string }>();
+  const [draft, setDraft] = useState<Draft>();
   const [outcome, setOutcome] = useState<Outcome>();
   const { busy, error, run } = useAction();
   const mayUpdate = useAllowed({ ...target, verb: "update" }) && target.kind.verbs.includes("update");
-  const reset = (text: string) => setDraft({ base: text, text });
-  const close = () => setOutcome(undefined);
-  const load = () => run(async () => reset((await loadYaml(objectPath(target))).text)).then(close);
-  const isEdited = draft?.text !== draft?.base;
-  const display = (text: string) => (isMasked ? masks.hide(text) : text);
-  const mask = (masked: boolean) => {
-    setMasked(masked);
-    setDraft((draft) => draft && { base: draft.base, text: draft.text });
-  };
+  const url = objectPath(target);
+  const loaded = usePoll({ key: isShown && version ? url : "", load: (signal) => loadStored(url, signal), interval: () => Infinity, trigger: version });
+  // The response to a save is newer than what has been loaded, until that is loaded again.
+  const [stored, setStored] = useState<Json>();
   useEffect(() => {
-    if (!isShown) {
-      close();
-      mask(isSecret);
-    } else if (!isEdited) {
-      load();
-    }
+    if (loaded.value || !version) setStored(loaded.value?.object);
+  }, [loaded.value, !version]);
+  const storedText = useMemo(() => stored && texts.write(stored, isMasked), [stored, isMasked]);
+  const close = () => setOutcome(undefined);
+  // A text that cannot be read cannot change its form either.
+  const mask = (masked: boolean) =>
+    run(async () => {
+      if (draft && masked !== isMasked) setDraft({ ...draft, text: texts.write(texts.read(draft.text), masked) });
+      setMasked(masked);
+    });
+  useEffect(() => {
+    if (isShown) return;
+    close();
+    mask(isSecret);
+    setStored(undefined);
   }, [isShown]);
-  if (!isShown) return null;
-  if (!draft) return error ? <Problem error={error} /> : <Loading />;
-  const send = async (draft: Draft, reviewed?: string) => {
-    if (isSecret) refuseMasks(draft.text, draft.base);
-    const next = await submit(target, draft, reviewed);
-    setDraft(next.type === "saved" ? { base: next.result, text: next.result } : draft);
+  if (!isShown || (!version && !draft)) return null;
+  const shown = draft ?? (stored && { base: stored, text: storedText ?? "" });
+  if (!shown) return loaded.error ? <Problem error={loaded.error} /> : <Loading />;
+
+  const send = async (edit: Edit, reviewed?: Json) => {
+    const next = await submit(target, edit, reviewed);
     setOutcome(next);
+    if (next.type !== "saved") return;
+    setStored(next.result);
+    setDraft(undefined);
   };
-  const edit = (typed: string) => {
-    setDraft({ base: draft.base, text: isSecret ? masks.reveal(typed) : typed, typed });
+  const resolve = (edit: Edit) => {
+    setDraft({ base: edit.base, text: texts.write(edit.mine, isMasked) });
+    return send(edit);
+  };
+  const type = (text: string) => {
+    setDraft({ base: shown.base, text });
     close();
   };
+  const display = (object: Json) => texts.write(editable(target, object), isMasked);
+  const isOutdated = draft && stored && !isEqual(editable(target, draft.base), editable(target, stored));
   return (
     <>
-      <YamlField value={draft.typed ?? display(draft.text)} readOnly={!mayUpdate || busy} onInput={edit} />
-      <Problem error={error} />
+      <YamlField value={shown.text} readOnly={!mayUpdate || busy} onInput={type} />
+      <Problem error={error ?? loaded.error} />
+      {isOutdated && <Notice type="warning">The object has changed since you began to edit it. Saving keeps those changes.</Notice>}
       {outcome?.type === "saved" && [<Notice type="success">Saved.</Notice>, <Warnings warnings={outcome.warnings} />]}
       <div class="mt-2 flex flex-wrap items-center gap-2">
         {mayUpdate && (
-          <button type="button" class="btn btn-primary" disabled={busy || !isEdited} onClick={() => run(() => send(draft))}>
+          <button type="button" class="btn btn-primary" disabled={busy || !draft} onClick={() => run(async () => send({ base: shown.base, mine: texts.read(shown.text) }))}>
             Review changes
           </button>
         )}
-        <button type="button" class="btn" disabled={busy} onClick={load}>
-          {isEdited ? "Discard changes" : "Load again"}
-        </button>
+        {draft && (
+          <button type="button" class="btn" disabled={busy} onClick={() => run(async () => setDraft(undefined))}>
+            Discard changes
+          </button>
+        )}
         {isSecret && (
           <Checkbox checked={!isMasked} onChange={(shows) => mask(!shows)}>
             Show values
           </Checkbox>
         )}
       </div>
-      {outcome && outcome.type !== "saved" && <Review target={target} draft={draft} outcome={outcome} display={display} send={send} onClose={close} />}
+      {outcome?.type === "conflict" && <Conflicts target={target} outcome={outcome} display={display} send={resolve} onClose={close} />}
+      {outcome?.type === "review" && <Review target={target} outcome={outcome} display={display} send={send} onClose={close} />}
     </>
   );
 }
 
-type ReviewProps = {
+type DialogProps<Type> = {
   target: ObjectRef;
-  draft: Draft;
-  outcome: Exclude<Outcome, { type: "saved" }>;
-  /** A text as it may be shown. */
-  display: (text: string) => string;
-  send: (draft: Draft, reviewed?: string) => Promise<void>;
+  outcome: Extract<Outcome, { type: Type }>;
+  /** An object as it may be shown. */
+  display: (object: Json) => string;
+  send: (edit: Edit, reviewed?: Json) => Promise<void>;
   onClose: () => void;
 };
 
-function Review({ target, draft, outcome, display, send, onClose }: ReviewProps) {
-  const [base, current] = [draft.base, outcome.current].map((text) => editable(target, text));
-  if (outcome.type === "conflict") {
-    const overwrite = () => send({ base: outcome.current, text: draft.text });
-    return (
-      <Confirm key="conflict" title="Someone else has changed the same lines" verb="Review my version" action={overwrite} onClose={onClose}>
-        <p>Nothing was saved. Your version would undo these changes, which were made after you loaded the object:</p>
-        <DiffView before={display(base)} after={display(current)} />
-      </Confirm>
-    );
-  }
-  const result = editable(target, outcome.result);
-  const save = result === current ? undefined : () => send(draft, outcome.current);
+function Conflicts({ target, outcome: { edit, current, conflicts }, display, send, onClose }: DialogProps<"conflict">) {
+  const [keepsTheirs, setKeepsTheirs] = useState<string[]>([]);
+  const resolved = rebase(target, edit, current, keepsTheirs).edit;
+  const choose = (path: string, keeps: boolean) => setKeepsTheirs(keeps ? [...keepsTheirs, path] : keepsTheirs.filter((other) => other !== path));
   return (
-    <Confirm key="review" title={`Save ${target.kind.kind} ${target.name}?`} verb="Save" action={save} onClose={onClose}>
+    <Confirm title="Someone else has changed the same fields" verb="Review my version" action={() => send(resolved)} onClose={onClose}>
+      <p>Nothing was saved. Their changes of other fields are kept. In these, your value replaces theirs, unless you select it:</p>
+      {conflicts.map(({ path }) => (
+        <Checkbox key={path} checked={keepsTheirs.includes(path)} onChange={(keeps) => choose(path, keeps)}>
+          <span class="wrap-anywhere">Keep their {path}</span>
+        </Checkbox>
+      ))}
+      <DiffView before={display(current)} after={display(resolved.mine)} />
+    </Confirm>
+  );
+}
+
+function Review({ target, outcome, display, send, onClose }: DialogProps<"review">) {
+  const [base, current, result] = [outcome.edit.base, outcome.current, outcome.result].map(display);
+  const save = result === current ? undefined : () => send(outcome.edit, outcome.current);
+  return (
+    <Confirm title={`Save ${target.kind.kind} ${target.name}?`} verb="Save" action={save} onClose={onClose}>
       <Warnings warnings={outcome.warnings} />
-      <DiffView before={display(current)} after={display(result)} />
+      <DiffView before={current} after={result} />
       {base !== current && (
         <>
           <Notice type="warning">Someone else has changed the object meanwhile. Your edit is not saved yet, and keeps their changes:</Notice>
-          <DiffView before={display(base)} after={display(current)} />
+          <DiffView before={base} after={current} />
         </>
       )}
     </Confirm>

@@ -1,60 +1,66 @@
-// Objects as YAML text. The page has no YAML parser: the API writes and reads the text, and these functions only find
-// top-level fields and those of `metadata`, by their indentation.
-import { send } from "./api";
+// Objects as YAML text, and back. Pure, except for the two functions that read responses.
+import { Document, type Tags, parseAllDocuments, parseDocument, visit } from "yaml";
+import { type Json, send } from "./api";
 
-export const YAML = "application/yaml";
-
-/** An object as the API has written it. The text has no `managedFields`, which the API keeps, and no `resourceVersion`. */
-export type Stored = { text: string; resourceVersion: string };
-
-/** The top-level field with this name, with the lines that belong to it. */
-const section = (name: string) => new RegExp(`^${name}:.*(?:\\n(?:[ #].*|(?=\\n)))*\\n?`, "m");
-
-/** Removes fields of `metadata` from a text that the API has written. */
-function withoutMetadata(text: string, ...names: string[]): string {
-  const fields = new RegExp(`^  (?:${names.join("|")}):.*\\n(?:  [ -].*\\n)*`, "gm");
-  return text.replace(section("metadata"), (metadata) => metadata.replace(fields, ""));
+/** Kubernetes reads YAML 1.1, in which `0644` is octal and `on` is true. But it leaves dates, `12:30`, `.` and `e5` text. */
+function asKubernetes(tags: Tags): Tags {
+  return tags.flatMap((tag): Tags => {
+    if (typeof tag === "string" || tag.collection || !tag.test) return [tag];
+    if (tag.format === "TIME" || tag.tag.endsWith(":timestamp")) return [];
+    return [tag.tag.endsWith(":float") ? { ...tag, test: new RegExp(`(?=[-+]?\\.?\\d)${tag.test.source}`) } : tag];
+  });
 }
 
-/** The value of a field of `metadata`, in block or flow style. */
-export function metadataField(text: string, name: string): string | undefined {
-  const metadata = (section("metadata").exec(text)?.[0] ?? "").replace(/(^|\s)#.*/g, "");
-  const flow = /^metadata:\s*\{([^]*)\}/.exec(metadata)?.[1];
-  const indent = /\n( +)\S/.exec(metadata)?.[1] ?? "";
-  const match =
-    flow === undefined
-      ? new RegExp(`^${indent}${name}: *(\\S*)`, "m").exec(metadata)
-      : new RegExp(`(?:^|,)\\s*${name}:\\s*([^\\s,]*)`).exec(flow.replace(/\{[^{}]*\}/g, "{}"));
-  return match ? unquote(match[1]) : undefined;
+const DIALECT = { version: "1.1", customTags: asKubernetes, intAsBigInt: true } as const;
+
+/** The strings that the library would otherwise write in a form that it reads differently: the merge key, and leading white space. */
+const NEEDS_QUOTES = /^<<$|^\s/;
+
+export const isMap = (value: unknown): value is Json => typeof value === "object" && value !== null && !Array.isArray(value);
+
+/** The value of a document. An integer stays a `bigint` only if a `number` would change it. Throws at a syntax error. */
+export function valueOf(document: Document): unknown {
+  const [error] = document.errors;
+  if (error) throw new Error(error.message.split("\n")[0].replace(/:$/, ""));
+  return document.toJS({ reviver: (_, value) => (typeof value === "bigint" && Number.isSafeInteger(Number(value)) ? Number(value) : value) });
 }
 
-export const topLevelField = (text: string, name: string) => unquote(new RegExp(`^${name}: *(\\S+)`, "m").exec(text)?.[1]);
+export const readDocument = (text: string) => parseDocument(text, DIALECT);
 
-const unquote = (value = "") => value.replace(/^(["'])(.*)\1$/, "$2");
+export const readDocuments = (text: string) => parseAllDocuments(text, DIALECT);
 
-export function parseStored(text: string): Stored {
-  return { text: withoutMetadata(text, "managedFields", "resourceVersion"), resourceVersion: metadataField(text, "resourceVersion") ?? "" };
+/** The text has kubectl's layout, and quotes each string that any version of YAML would read as something else. */
+export function toYaml(value: unknown): string {
+  const withoutMerge = (tags: Tags) => tags.filter((tag) => typeof tag === "string" || !tag.tag.endsWith(":merge"));
+  const document = new Document(value, { version: "1.1", compat: "core", customTags: withoutMerge, merge: false, sortMapEntries: true, aliasDuplicateObjects: false });
+  visit(document, { Scalar: (_, scalar) => void (NEEDS_QUOTES.test(String(scalar.value)) && (scalar.type = "QUOTE_DOUBLE")) });
+  return document.toString({ indentSeq: false, lineWidth: 0, doubleQuotedMinMultiLineLength: Infinity });
 }
 
-export async function loadYaml(path: string): Promise<Stored> {
-  return parseStored(await (await send(path, { accept: YAML })).text());
+/** JSON with sorted keys, so that equal values have equal texts. `JSON.stringify` refuses a `bigint`. */
+export function toJson(value: unknown): string {
+  if (Array.isArray(value)) return `[${value.map(toJson)}]`;
+  if (!isMap(value)) return typeof value === "bigint" ? String(value) : JSON.stringify(value);
+  const keys = Object.keys(value).filter((key) => value[key] !== undefined);
+  return `{${keys.sort().map((key) => `${JSON.stringify(key)}:${toJson(value[key])}`)}}`;
 }
+
+export const isEqual = (one: unknown, other: unknown) => toJson(one) === toJson(other);
+
+/** An object as the API has stored it, without `managedFields`, which the API keeps, and with its `resourceVersion` apart. */
+export type Stored = { object: Json; resourceVersion: string };
+
+/** `JSON.parse` would round integers of 64 bits, and saving the object would then change them. */
+export async function readStored(response: Response): Promise<Stored> {
+  const object = valueOf(parseDocument(await response.text(), { schema: "json", intAsBigInt: true })) as Json;
+  const { managedFields, resourceVersion, ...metadata } = object.metadata;
+  return { object: { ...object, metadata }, resourceVersion };
+}
+
+export const loadStored = async (path: string, signal?: AbortSignal) => readStored(await send(path, { signal }));
 
 /** Removes the field that the API changes with each change of the spec. */
-export const withoutGeneration = (text: string) => withoutMetadata(text, "generation");
+export const withoutGeneration = (object: Json): Json => ({ ...object, metadata: { ...object.metadata, generation: undefined } });
 
 /** Removes what controllers and the API write. */
-export const withoutStatus = (text: string) => withoutGeneration(text).replace(section("status"), "");
-
-/** Adds the resource version, without which an update would overwrite any other change. */
-export function withResourceVersion(text: string, resourceVersion: string): string {
-  if (metadataField(text, "resourceVersion") !== undefined) throw new Error("Remove metadata.resourceVersion: the editor sets it.");
-  const field = `resourceVersion: "${resourceVersion}"`;
-  const versioned = text.replace(/^metadata:(?:\s*\{|(?:\s*#.*)*\s*\n( +))/m, (start, indent) => start + field + (indent ? `\n${indent}` : ", "));
-  if (versioned === text) throw new Error('The text needs a line that begins with "metadata:".');
-  return versioned;
-}
-
-export function splitDocuments(text: string): string[] {
-  return text.split(/^---.*$/m).filter((document) => document.replace(/^\s*#.*$/gm, "").trim());
-}
+export const withoutStatus = (object: Json): Json => ({ ...withoutGeneration(object), status: undefined });

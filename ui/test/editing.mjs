@@ -7,9 +7,13 @@ export async function editing({ page, dialog, step, screenshot, sees, open, show
   const field = page.getByLabel("YAML");
   const deployment = path("deployments/edited", "apps");
   /** @param {string} from @param {string} to */
-  const review = async (from, to) => {
+  const edit = async (from, to) => {
     await eventually(async () => assert((await field.inputValue()).includes(from)));
     await field.fill((await field.inputValue()).replace(from, to));
+  };
+  /** @param {string} from @param {string} to */
+  const review = async (from, to) => {
+    await edit(from, to);
     await button("Review changes").click();
   };
   /** @param {string} yaml */
@@ -50,16 +54,26 @@ export async function editing({ page, dialog, step, screenshot, sees, open, show
     assert.deepEqual([metadata.labels.theirs, spec.replicas], ["kept", 2]);
   });
   await step("conflict", async () => {
-    await api("PATCH", deployment, { spec: { replicas: 1 } });
-    await review("replicas: 2", "replicas: 0");
-    await sees("Someone else has changed the same lines");
+    await edit("replicas: 2", "replicas: 0");
+    await edit("progressDeadlineSeconds: 600", "progressDeadlineSeconds: 601");
+    await api("PATCH", deployment, { spec: { replicas: 1, progressDeadlineSeconds: 602, revisionHistoryLimit: 9 } });
+    await sees("has changed since you began");
+    await button("Review changes").click();
+    await sees("Someone else has changed the same fields");
+    assert.deepEqual(await dialog.locator("label").allTextContents(), ["Keep their spec.progressDeadlineSeconds", "Keep their spec.replicas"]);
+    await dialog.getByLabel("progressDeadlineSeconds").check();
     await screenshot("conflict-notice");
     await confirm("Review my version");
-    await dialog.locator("del", { hasText: "replicas: 1" }).waitFor();
+    await dialog.getByText("Save Deployment edited?").waitFor();
     assert.equal((await api("GET", deployment)).spec.replicas, 1);
     await confirm("Save");
     await sees("Saved.");
-    assert.equal((await api("GET", deployment)).spec.replicas, 0);
+    const { spec } = await api("GET", deployment);
+    assert.deepEqual([spec.replicas, spec.progressDeadlineSeconds, spec.revisionHistoryLimit], [0, 602, 9]);
+  });
+  await step("text-follows", async () => {
+    await button("One replica more").click();
+    await eventually(async () => assert.match(await field.inputValue(), /^spec:\n(  .*\n)*  replicas: 1$/m));
   });
   await step("other-tab", async () => {
     const leaveAndReturn = async () => {
@@ -67,7 +81,6 @@ export async function editing({ page, dialog, step, screenshot, sees, open, show
       await field.waitFor({ state: "detached" });
       await tab("YAML").click();
     };
-    // A text without changes is loaded again.
     await api("PATCH", deployment, { spec: { revisionHistoryLimit: 7 } });
     await leaveAndReturn();
     await eventually(async () => assert((await field.inputValue()).includes("revisionHistoryLimit: 7")));
@@ -79,6 +92,22 @@ export async function editing({ page, dialog, step, screenshot, sees, open, show
     await confirm("Save");
     await sees("Saved.");
     assert.equal((await api("GET", deployment)).spec.revisionHistoryLimit, 3);
+  });
+  await step("edit-outlives-replacement", async () => {
+    await api("POST", path("configmaps"), { metadata: { name: "replaced" }, data: { mine: "old", theirs: "old" } });
+    await show("configmaps.v1.", "replaced", "yaml");
+    await eventually(async () => assert((await field.inputValue()).includes("mine: old")));
+    const edited = (await field.inputValue()).replace("mine: old", "mine: new");
+    await field.fill(edited);
+    await api("DELETE", path("configmaps/replaced"));
+    await sees("ConfigMap replaced does not exist");
+    assert.equal(await field.inputValue(), edited);
+    await api("POST", path("configmaps"), { metadata: { name: "replaced" }, data: { mine: "old", theirs: "new" } });
+    await sees("The object has changed since you began");
+    await button("Review changes").click();
+    await confirm("Save");
+    await sees("Saved.");
+    assert.deepEqual((await api("GET", path("configmaps/replaced"))).data, { mine: "new", theirs: "new" });
   });
   await step("markup", async () => {
     const markup = "<img src=x onerror=alert(1)><b>bold</b>";
@@ -122,7 +151,66 @@ export async function editing({ page, dialog, step, screenshot, sees, open, show
     await sees(`Kept ${reason}`);
     await open("Overview");
     await link("PersistentVolumeClaim old").first().waitFor();
-    await sees("Deployment typo");
+    await sees(/^Pod typo-/);
     await api("DELETE", path("deployments/typo", "apps"));
+  });
+}
+
+/** @param {import("./session.mjs").Session} session */
+export async function applying({ page, dialog, step, sees, open, show, button, confirm, api, path, namespace }) {
+  /** @param {string} text */
+  const apply = async (text) => {
+    await open("Apply YAML");
+    await button("Apply").waitFor();
+    await page.getByLabel("YAML").fill(text);
+    await button("Apply").click();
+  };
+  const configMap = (/** @type {string} */ name) => ({ apiVersion: "v1", kind: "ConfigMap", metadata: { name, namespace } });
+  const manifest = { apiVersion: "apps/v1", kind: "Deployment", ...workload("applied", "sleep 1000", { replicas: 0 }), metadata: { name: "applied", namespace } };
+  await step("apply-json-list", async () => {
+    await apply(JSON.stringify({ apiVersion: "v1", kind: "List", items: [configMap("one"), manifest] }, null, "\t"));
+    await sees(/ConfigMap one created\s+Deployment applied created/);
+  });
+  await step("apply-after-scaling", async () => {
+    await show("deployments.v1.apps", "applied");
+    await button("One replica more").click();
+    await eventually(async () => assert.equal((await api("GET", path("deployments/applied", "apps"))).spec.replicas, 1));
+    await apply(JSON.stringify(manifest));
+    await dialog.locator("ins", { hasText: "replicas: 0" }).waitFor();
+    assert.equal(await dialog.getByText("Another program").count(), 0);
+    await confirm("Apply");
+    await sees("Deployment applied configured");
+  });
+  await step("apply-over-another-program", async () => {
+    await api("PATCH", path("deployments/applied", "apps"), { spec: { replicas: 1 } });
+    await apply(JSON.stringify(manifest));
+    await dialog.getByText(/Another program has set[^]*\.spec\.replicas/).waitFor();
+    await confirm("Cancel");
+    assert.equal((await api("GET", path("deployments/applied", "apps"))).spec.replicas, 1);
+    await api("DELETE", path("deployments/applied", "apps"));
+  });
+  await step("apply-beyond-bad-documents", async () => {
+    await apply([JSON.stringify({ ...configMap("wrong"), dat: {} }), "a: b: c", "# nothing", "kind: Pod", JSON.stringify(configMap("last"))].join("\n---\n"));
+    await sees("ConfigMap last created");
+    await page.getByRole("alert").getByText(/ConfigMap wrong was not applied.*\nDocument 2 was not applied.*\nDocument 4 was not applied/).waitFor();
+  });
+  const group = `${namespace}.example.com`;
+  await step("apply-definition", async () => {
+    const schema = { openAPIV3Schema: { type: "object", "x-kubernetes-preserve-unknown-fields": true } };
+    const spec = { group, scope: "Namespaced", names: { kind: "Meter", plural: "meters" }, versions: [{ name: "v1", served: true, storage: true, schema }] };
+    const definition = { apiVersion: "apiextensions.k8s.io/v1", kind: "CustomResourceDefinition", metadata: { name: `meters.${group}` }, spec };
+    await apply(`${JSON.stringify(definition)}\n---\napiVersion: ${group}/v1\nkind: Meter\nmetadata: {name: main, namespace: ${namespace}}\nserial: 9007199254740993\nunit: kWh\n`);
+    await sees("Meter main created");
+  });
+  await step("edit-keeps-large-integers", async () => {
+    await show(`meters.v1.${group}`, "main", "yaml");
+    const field = page.getByLabel("YAML");
+    await eventually(async () => assert.match(await field.inputValue(), /^unit: kWh/m));
+    await field.fill((await field.inputValue()).replace("kWh", "Wh"));
+    await button("Review changes").click();
+    await confirm("Save");
+    await sees("Saved.");
+    assert.match(await field.inputValue(), /serial: 9007199254740993\nunit: Wh/);
+    await api("DELETE", `/apis/apiextensions.k8s.io/v1/customresourcedefinitions/meters.${group}`);
   });
 }

@@ -27,18 +27,16 @@ export async function secrets({ page, dialog, step, screenshot, sees, open, show
     await eventually(async () => assert.match((masked = await field.inputValue()), /password: •+/));
     await isHidden(masked);
     await page.getByLabel("Show values").check();
-    await eventually(async () => assert((await field.inputValue()).includes(`password: ${btoa(PLAIN.password)}`)));
+    await eventually(async () => assert((await field.inputValue()).includes(`password: ${PLAIN.password}`)));
     await tab("About").click();
     await field.waitFor({ state: "detached" });
-    // The tab shows its earlier text until it has reloaded, which must not fetch the next step's change.
-    const reloaded = page.waitForResponse((response) => response.url().includes("secrets/login") && /yaml/.test(response.request().headers().accept ?? ""));
     await tab("YAML").click();
-    await reloaded;
     await eventually(async () => assert.equal(await field.inputValue(), masked));
   });
   await step("secret-edited-behind-masks", async () => {
+    await field.fill(masked.replace("\nstringData:", `\nstringData:\n  mine: ${PLAIN.mine}`));
     await api("PATCH", path("secrets/login"), { stringData: { theirs: PLAIN.theirs } });
-    await review("type: Opaque", `type: Opaque\nstringData:\n  mine: ${PLAIN.mine}`);
+    await button("Review changes").click();
     await dialog.locator("ins", { hasText: /mine: •/ }).waitFor();
     await dialog.locator("ins", { hasText: /theirs: •/ }).waitFor();
     await isHidden();
@@ -50,12 +48,20 @@ export async function secrets({ page, dialog, step, screenshot, sees, open, show
     assert.deepEqual(data, { ...before.data, theirs: btoa(PLAIN.theirs), mine: btoa(PLAIN.mine) });
     assert.deepEqual(metadata.annotations, before.metadata.annotations);
   });
+  await step("password-typed-over-its-mask", async () => {
+    for (const password of ["Summer2027ab", "0123", PLAIN.password]) {
+      await review(/password: •.*/, `password: ${password}`);
+      await confirm("Save");
+      await dialog.waitFor({ state: "detached" });
+      assert.equal(atob((await stored()).data.password), password);
+    }
+  });
   await step("secret-mask-refused", async () => {
-    await review(/^data:/m, "stringData:");
+    await review("password: •", "password: x•");
     await sees("has a mask");
     await open("Apply YAML");
     await button("Apply").waitFor();
-    await field.fill(masked.replace(/^data:/m, "stringData:"));
+    await field.fill(masked);
     await button("Apply").click();
     await sees("has a mask");
     assert.equal((await stored()).data.password, before.data.password);
@@ -66,7 +72,7 @@ export async function secrets({ page, dialog, step, screenshot, sees, open, show
     await dialog.locator("ins", { hasText: /added: •/ }).waitFor();
     await isHidden();
     await dialog.getByLabel("Show values").check();
-    await dialog.locator("ins", { hasText: `added: ${btoa("new")}` }).waitFor();
+    await dialog.locator("ins", { hasText: "added: new" }).waitFor();
     await confirm("Apply");
     await sees("Secret login configured");
   });

@@ -15,14 +15,18 @@ async function load(name) {
 const { selectFields } = await load("api");
 /** @type {typeof import("../src/ansi")} */
 const { AnsiDecoder } = await load("ansi");
-/** @type {typeof import("../src/masks")} */
-const { Masks, refuseMasks } = await load("masks");
+/** @type {typeof import("../src/edit")} */
+const { ObjectText } = await load("edit");
+/** @type {typeof import("../src/applying")} */
+const { split } = await load("applying");
+/** @type {typeof import("../src/merge")} */
+const { merge } = await load("merge");
 /** @type {typeof import("../src/release-progress")} */
 const { progressOf } = await load("release-progress");
 /** @type {typeof import("../src/diff")} */
-const { diff, merge } = await load("diff");
+const { diff } = await load("diff");
 /** @type {typeof import("../src/manifest")} */
-const { metadataField, parseStored, withResourceVersion, withoutStatus } = await load("manifest");
+const { readStored } = await load("manifest");
 /** @type {typeof import("../src/endpoints")} */
 const { ingressEndpoints, serviceEndpoints } = await load("endpoints");
 /** @type {typeof import("../src/kinds")} */
@@ -45,39 +49,103 @@ test("the hunks of a diff turn one text into the other", () => {
   assert.deepEqual(diff([..."abcde"], [..."aXcdeY"]), [{ start: 1, end: 2, lines: ["X"] }, { start: 5, end: 5, lines: ["Y"] }]);
 });
 
-test("a merge keeps both changes, or fails", () => {
-  for (const [mine, theirs, merged] of [
-    ["Xbcde", "abcdY", "XbcdY"],
-    ["abde", "abcdeY", "abdeY"],
-    ["aXcde", "aXcdY", "aXcdY"],
-    ["aXcde", "aYcde", undefined],
-    ["aXcde", "abYde", undefined],
-    ["ae", "abYde", undefined],
-    ["abXcde", "abYcde", undefined],
-  ]) {
-    const [base, left, right] = ["abcde", mine, theirs].map((text = "") => [...text].join("\n"));
-    assert.equal(merge(base, left, right)?.replaceAll("\n", ""), merged, `${mine} and ${theirs}`);
+/** A generator of the numbers below a bound, which a seed repeats. @param {number} seed */
+const random = (seed) => (/** @type {number} */ bound) => ((seed = (Math.imul(seed, 1103515245) + 12345) >>> 0) >>> 16) % bound;
+
+/** The values of an object by their paths, in which an item of a list has its name. @param {any} value @returns {[string, unknown][]} */
+function leaves(value, path = "") {
+  if (Array.isArray(value)) return value.flatMap((item) => leaves(item, `${path}[${item.name}]`));
+  if (typeof value !== "object") return [[path, value]];
+  return Object.entries(value).flatMap(([key, part]) => leaves(part, path ? `${path}.${key}` : key));
+}
+
+/** Sets, removes or moves something in an object. @param {any} value @param {ReturnType<typeof random>} below */
+function mutate(value, below) {
+  if (Array.isArray(value)) {
+    const [at, name] = [below(value.length + 1), `item${below(6)}`];
+    if (value[at] && below(2)) mutate(value[at], below);
+    else if (value[at] && below(2)) value.splice(below(value.length), 0, ...value.splice(at, 1).slice(below(2)));
+    else if (!value.some((item) => item.name === name)) value.splice(at, 0, { name, a: below(3) });
+    return;
+  }
+  const key = ["a", "b", "constructor", "map", "list"][below(5)];
+  if (!below(6)) delete value[key];
+  else if (key === "map" || key === "list") mutate((value[key] ??= key === "map" ? {} : []), below);
+  else value[key] = below(3);
+}
+
+test("a merge loses no change of a field that is not in a conflict", () => {
+  let merges = 0;
+  for (let seed = 1; seed <= 2000; seed++) {
+    const below = random(seed);
+    const changed = (/** @type {object} */ object, /** @type {number} */ count) => {
+      const copy = structuredClone(object);
+      while (count--) mutate(copy, below);
+      return copy;
+    };
+    const base = changed({}, 60);
+    const sides = [base, changed(base, 1 + below(6)), changed(base, 1 + below(6))];
+    const paths = merge(base, sides[1], sides[2]).conflicts.map(({ path }) => path);
+    const keepsTheirs = paths.filter(() => below(2));
+    const [before, mine, theirs, merged] = [...sides, merge(base, sides[1], sides[2], keepsTheirs).merged].map((side) => new Map(leaves(side)));
+    for (const path of new Set([before, mine, theirs, merged].flatMap((side) => [...side.keys()]))) {
+      const conflict = paths.find((above) => path === above || path.startsWith(`${above}.`) || path.startsWith(`${above}[`));
+      const [isMine, isTheirs] = [mine, theirs].map((side) => side.get(path) !== before.get(path));
+      const winner = (conflict ? keepsTheirs.includes(conflict) : isTheirs) ? theirs : mine;
+      assert.equal(merged.get(path), winner.get(path), `seed ${seed}: ${path}`);
+      if (isMine && isTheirs && !conflict) assert.equal(mine.get(path), theirs.get(path), `seed ${seed}: ${path} is a conflict`);
+    }
+    merges += Number(!paths.length);
+  }
+  assert(merges > 1000, "most changes are of different fields");
+});
+
+test("a merge follows the order of lists, and takes those without names whole", () => {
+  const list = (/** @type {string} */ names) => ({ env: [...names].map((name) => ({ name })) });
+  for (const [mine, theirs, merged] of [["abxc", "abcy", "abxcy"], ["cab", "abyc", "caby"], ["xabc", "cb", "xcb"], ["bac", "acb", undefined]]) {
+    const result = merge(list("abc"), list(mine ?? ""), list(theirs ?? ""));
+    assert.deepEqual(result.conflicts.length ? undefined : result.merged, merged && list(merged));
+  }
+  assert.deepEqual(merge({ args: [1, 2] }, { args: [0, 2] }, { args: [1, 3] }).conflicts.map(({ path }) => path), ["args"]);
+});
+
+test("changes of one thing are a conflict, and those of two are none", () => {
+  const rules = (/** @type {number[]} */ ...ports) => ports.map((port, at) => ({ host: `host${at}`, http: { port } }));
+  for (const [sides, paths] of /** @type {[object[], string[]][]} */ ([
+    [[80, 81, 82].map((port) => ({ ports: [{ port }] })), ["ports"]],
+    [["/a", "/b", "/c"].map((mountPath) => ({ mounts: [{ name: "data", mountPath }] })), ["mounts[data].mountPath"]],
+    [[{ probe: { exec: {} } }, {}, { probe: { exec: {}, timeoutSeconds: 5 } }], ["probe"]],
+    [[{ labels: { a: "1" } }, {}, { labels: { a: "1", b: "2" } }], []],
+    [[rules(1, 2), rules(3, 2), rules(1, 4)].map((rules) => ({ rules })), []],
+  ])) {
+    assert.deepEqual(merge(sides[0], sides[1], sides[2]).conflicts.map(({ path }) => path), paths);
   }
 });
 
-test("only the object's own metadata is read and removed", () => {
-  const data = "data:\n  resourceVersion: mine\n  text: |\n    status: x\n\n    y\n";
-  const stored = parseStored(`${data}metadata:\n  managedFields:\n  - manager: a\n    time: b\n  name: a\n  resourceVersion: "7"\nstatus:\n  a: |\n    b\n\n    c\n`);
-  assert.equal(stored.resourceVersion, "7");
-  assert.equal(withoutStatus(stored.text), `${data}metadata:\n  name: a\n`);
-  for (const metadata of ["\n  labels:\n    name: b\n  name: a", " # name: b\n\n    name: 'a' # c", " {labels: {x: y, name: b}, name: a}"]) {
-    assert.equal(metadataField(`metadata:${metadata}\nspec:\n  name: b\n`, "name"), "a", metadata);
-  }
+test("an object's text gives the same object back", async () => {
+  const texts = ["", " a", "a \n", "\n\n a\r\n\t", "y", "on", "0644", "0o17", "1e3", "12:30", "2027-01-09", "null", "~", "<<", "a: b #c", "\u2028\x85\ufeff", "😀"];
+  const below = random(1);
+  const pieces = [" ", " ", "\n", "\n", "\t", "\r", "a", "#", ":", "-", "---", "'", '"', "\\", "1", ".", "e", "_", "\xa0"];
+  while (texts.length < 1000) texts.push(Array.from({ length: below(7) }, () => pieces[below(pieces.length)]).join(""));
+  const json = JSON.stringify({ metadata: { resourceVersion: "7", managedFields: [] }, texts, keys: Object.fromEntries(texts.map((text) => [text, 0.5])) });
+  const { object, resourceVersion } = await readStored(new Response(json.replace("{", '{"large": 9007199254740993, ')));
+  assert.deepEqual([resourceVersion, object.metadata, object.texts, object.large], ["7", {}, texts, 9007199254740993n]);
+  const text = new ObjectText(false);
+  assert.deepEqual(text.read(text.write(object, false)), object);
 });
 
-test("an update always has the resource version", () => {
-  for (const text of ["metadata:\n  name: a\n", "metadata: # b\n\n    name: a\n", "metadata: {name: a}\n"]) {
-    const versioned = withResourceVersion(text, "7");
-    assert.deepEqual([metadataField(versioned, "resourceVersion"), metadataField(versioned, "name")], ["7", "a"], text);
-  }
-  for (const text of ['{"metadata": {"name": "a"}}', 'metadata:\n  resourceVersion: ""\n', "metadata: {resourceVersion: '3'}"]) {
-    assert.throws(() => withResourceVersion(text, "7"), text);
-  }
+test("a text is read as Kubernetes reads it", () => {
+  const { values } = new ObjectText(false).read("metadata: {}\nvalues: [0644, on, 12:30, 2027-01-09, 1_000, ., E1, e5, .5, 1e3]");
+  assert.deepEqual(values, [420, true, "12:30", "2027-01-09", 1000, ".", "E1", "e5", 0.5, 1000]);
+  assert.throws(() => new ObjectText(false).read("metadata: {}\na: 1\na: 2"), /unique at line 3/);
+});
+
+test("a manifest is split into its objects as they were written", () => {
+  const item = "apiVersion: v1\n  kind: Pod\n  metadata: {name: a}\n  mode: 0644\n";
+  const entries = split(`\ufeff# first\n---\nkind: List\nitems:\n- ${item}- 5\n--- # empty\n---\n{"a": }}\n`);
+  assert.deepEqual(entries.map(({ title, error }) => [title, Boolean(error)]), [["Pod a", false], ["Document 1, item 2", true], ["Document 3", true]]);
+  assert.equal(entries[0].text, `  ${item}`);
+  assert.deepEqual(split(`a: "open\n---\n  ${item}`).map(({ title }) => title), ["Document 1", "Pod a"]);
 });
 
 test("a Service is linked at its best address, and only by HTTP", () => {
@@ -180,31 +248,31 @@ test("a style lasts until it is reset, also beyond its line", () => {
   }
 });
 
-test("masks hide every value of a Secret, and give back the same text", () => {
-  for (const yaml of [
-    'data:\n  a: SECRET\n  "1": >-\n    SECRET\n  empty: ""\nkind: Secret\n',
-    "stringData:\n    a: |\n      SECRET: x\n\n      SECRET $& $1\n    b: 'SECRET'\ntype: Opaque\n",
-    "stringData: {a: SECRET,\n  b: SECRET}\n",
-    '"data": # a comment\n  ? a\n  : SECRET\n',
-    'metadata:\n  annotations:\n    kubectl.kubernetes.io/last-applied-configuration: |\n      {"a":"SECRET"}\n    note: plain\n',
-  ]) {
-    const masks = new Masks();
-    const hidden = masks.hide(yaml);
-    assert(!hidden.includes("SECRET"), hidden);
-    assert.equal(masks.hide(hidden), hidden);
-    assert.equal(masks.reveal(hidden), yaml);
-  }
+const SECRET = {
+  metadata: { annotations: { "kubectl.kubernetes.io/last-applied-configuration": '{"a":"SECRET••"}\n', note: "plain" } },
+  data: { a: btoa("SECRET"), lines: btoa("SECRET\r\n"), marked: btoa("\xef\xbb\xbfSECRET"), binary: btoa("\xffSECRET"), dots: "4oCi4oCi", empty: "" },
+};
+
+test("masks hide every value of a Secret, and each form gives back the same Secret", () => {
+  const text = new ObjectText(true);
+  const [masked, shown] = [true, false].map((isMasked) => text.write(SECRET, isMasked));
+  assert.doesNotMatch(masked, /SECRET|^data:/m);
+  assert.match(shown, /^data:\n  binary: .*\n  dots: [^]*^stringData:\n  a: SECRET$/m);
+  for (const form of [masked, shown]) assert.deepEqual(text.read(form), SECRET);
 });
 
-test("a mask follows its renamed key, and is refused if it is damaged or in another field", () => {
-  const masks = new Masks();
-  const hidden = masks.hide("data:\n  a: eA==\n");
-  assert.equal(masks.reveal(hidden.replace("a: •", "b: •")), "data:\n  b: eA==\n");
-  assert.notEqual(masks.hide("data:\n  a: eQ==\n"), hidden);
-  for (const [from, to] of [["data", "stringData"], ["•", ""], ["1", "7"], ["1", "1x"], ["1", ""]]) {
-    assert.throws(() => refuseMasks(masks.reveal(hidden.replace(from, to))), /a has a mask/);
+test("what is typed over a mask is stored as that text, or refused", () => {
+  const text = new ObjectText(true);
+  const masked = text.write(SECRET, true);
+  const typed = (/** @type {string} */ key, /** @type {string} */ value) => text.read(masked.replace(new RegExp(`\\b${key}: •.*`), () => `${key}: ${value}`)).data[key];
+  for (const value of ["Summer2027ab", "0123", "1e3", "no", "null", "a#b", "grüß", ""]) {
+    for (const key of ["a", "binary"]) assert.equal(typed(key, value), Buffer.from(value).toString("base64"));
   }
-  refuseMasks("note: ••••\n", "note: ••••\n");
+  assert.equal(typed("a", "'#1 !'"), btoa("#1 !"));
+  for (const value of ["#1", "a #b", "!a", "&a", "*a", "{a}", "[a]", "@a", "•••••• (77)", "••••• (2)", "•••••• (2)x"]) assert.throws(() => typed("a", value), Error, value);
+  assert.throws(() => text.read(masked.replace("  a: ••••••", "  a: Summer2027ab")), /whole mask/);
+  assert.equal(text.read(masked.replace("  a: •", "  007: •")).data["007"], SECRET.data.a);
+  assert.equal(text.read(masked.replace(/  a: •.*\n/, "")).data.a, undefined);
 });
 
 test("a bundle is ready only when it runs and nothing is under way or wrong", () => {
