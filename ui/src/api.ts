@@ -2,6 +2,7 @@
 // closed.
 
 const KEY = "sampan-token";
+const SIGN_OUT_KEY = "sampan-sign-out";
 /** The number of objects in one page of a list. */
 const PAGE = 500;
 
@@ -50,18 +51,33 @@ export const session = {
     if (token) sessionStorage.setItem(KEY, token);
     else sessionStorage.removeItem(KEY);
   },
+  /** Why the page has signed the user out; empty if the user has. */
+  get signOutReason(): string {
+    return sessionStorage.getItem(SIGN_OUT_KEY) ?? "";
+  },
   /** Takes the token from the fragment of a link, the part after `#`, which browsers do not send to the server. */
-  fromAddress() {
+  fromAddress(): boolean {
     const token = /^#token=([^&]+)$/.exec(location.hash)?.[1];
-    if (!token) return;
-    session.token = decodeURIComponent(token);
+    if (!token) return false;
+    session.token = decodeAddress(token);
     history.replaceState(null, "", location.pathname);
+    return true;
   },
 };
 
-export function signOut() {
+export function signOut(reason = "") {
   sessionStorage.clear();
+  sessionStorage.setItem(SIGN_OUT_KEY, reason);
   location.reload();
+}
+
+/** Decodes a part of the page's address. One with a stray `%` stays as it is. */
+export function decodeAddress(part: string): string {
+  try {
+    return decodeURIComponent(part);
+  } catch {
+    return part;
+  }
 }
 
 type Options = { method?: string; accept?: string; type?: string; body?: string; signal?: AbortSignal };
@@ -69,6 +85,9 @@ type Options = { method?: string; accept?: string; type?: string; body?: string;
 /** Sends a request; throws an `ApiError` if the API returns an error. */
 export async function send(path: string, options: Options = {}): Promise<Response> {
   const headers: Record<string, string> = { Accept: options.accept ?? "application/json" };
+  // `fetch` would fail in the same way as for a server that is away.
+  const [stray] = /[^ -~]/u.exec(session.token) ?? [];
+  if (stray) throw new ApiError(401, `No token has the character ${stray}. Copy it again, without anything around it.`);
   if (session.token) headers.Authorization = `Bearer ${session.token}`;
   if (options.type) headers["Content-Type"] = options.type;
   const { method, body, signal } = options;
@@ -88,7 +107,9 @@ export function errorOf(code: number, text: string, retryAfterSeconds?: number):
   } catch {
     // Not every error response is a Status object.
   }
-  return new ApiError(code, status.message || text || `The server responds with ${code}.`, { retryAfterSeconds, ...status.details });
+  const message = status.message || text || `The server responds with ${code}.`;
+  const explained = code === 401 ? `The token is wrong, or has expired (${message}).` : message;
+  return new ApiError(code, explained, { retryAfterSeconds, ...status.details });
 }
 
 export async function get(path: string, signal?: AbortSignal): Promise<Json> {

@@ -2,12 +2,9 @@
 import { ApiError, type Json, type Kind, type Selectors, get, hasCode, isTransient, pages, path, query, selectFields, signOut } from "./api";
 import { objectKey } from "./kinds";
 import { Backoff, sleep } from "./retry";
-import { readHttp, readSocket } from "./stream";
+import { readWatch } from "./watch-socket";
 
 const TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io";
-/** The server ends a watch after this many seconds. One that lasts longer has lost its connection without notice. */
-const WATCH_SECONDS = 120;
-const WATCH_DEADLINE = (WATCH_SECONDS + 15) * 1000;
 /** A watch that has lasted this many milliseconds resets the backoff. */
 const HEALTHY_AFTER = 10_000;
 /** The interval of lists for a kind that has no watch, such as metrics. */
@@ -18,10 +15,7 @@ export type Source = Selectors & {
   namespace: string;
   /** Selects one object. */
   name?: string;
-  /**
-   * Requests kubectl's columns, with the metadata or the whole of each object; an item then has a `row`. Only HTTP can
-   * request them, so such a watch occupies one of the browser's connections, and a view may have only one.
-   */
+  /** Requests kubectl's columns, with the metadata or the whole of each object; an item then has a `row`. */
   table?: "Metadata" | "Object";
 };
 
@@ -80,7 +74,7 @@ export class Reflector {
         }
       } catch (error) {
         if (signal.aborted) return;
-        if (hasCode(error, 401)) return signOut();
+        if (hasCode(error, 401)) return signOut(error.message);
         // Listing again is the remedy for an expired version (410). It also updates the view, slowly, for a user who
         // may not watch, or behind a proxy without WebSockets.
         if (!isTransient(error)) this.resourceVersion = "";
@@ -128,7 +122,7 @@ export class Reflector {
   private async watch(signal: AbortSignal, onOpen: () => void, onChange: () => void) {
     signal.throwIfAborted();
     const { kind, namespace, table } = this.source;
-    const options = { watch: true, allowWatchBookmarks: true, timeoutSeconds: WATCH_SECONDS, resourceVersion: this.resourceVersion };
+    const options = { watch: true, allowWatchBookmarks: true, resourceVersion: this.resourceVersion };
     const url = path(kind, namespace) + query({ ...this.parameters, ...options });
     const connection = new AbortController();
     const close = () => connection.abort();
@@ -145,11 +139,8 @@ export class Reflector {
         fail(error);
       }
     };
-    const deadline = setTimeout(() => fail(new ApiError(0, "The server does not respond.")), WATCH_DEADLINE);
     signal.addEventListener("abort", close);
-    const handler = { onOpen, onLine };
-    await (table ? readHttp(url, TABLE, connection.signal, handler) : readSocket(url, connection.signal, handler)).catch(fail);
-    clearTimeout(deadline);
+    await readWatch(url, table ? TABLE : "application/json", connection.signal, { onOpen, onLine }).catch(fail);
     signal.removeEventListener("abort", close);
     if (failure) throw failure;
   }

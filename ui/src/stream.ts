@@ -1,12 +1,12 @@
 // Reads streamed responses line by line. Browsers open at most six HTTP/1 connections to a server, for all tabs
-// together, and `sampan dashboard` speaks HTTP/1. WebSockets do not count, so long streams use them where they can.
+// together, and `sampan dashboard` speaks HTTP/1. WebSockets do not count, so all long streams use them.
 import { ApiError, openSocket, send } from "./api";
 
 /** `onLine` must not throw. */
 export type LineHandler = { onOpen?: () => void; onLine: (line: string) => void };
 
 /** Splits chunks into lines; a chunk may end inside a line or a character. */
-class LineSplitter {
+export class LineSplitter {
   private readonly decoder = new TextDecoder();
   private partial = "";
 
@@ -37,7 +37,7 @@ export async function readHttp(path: string, accept: string, signal: AbortSignal
   splitter.finish();
 }
 
-/** Reads a watch or a log over a WebSocket, until that closes. An incomplete last line is dropped. */
+/** Reads a log over a WebSocket, until that closes. An incomplete last line is dropped. */
 export async function readSocket(path: string, signal: AbortSignal, { onOpen, onLine }: LineHandler) {
   signal.throwIfAborted();
   const socket = openSocket(path, "binary.k8s.io");
@@ -58,8 +58,11 @@ export async function readSocket(path: string, signal: AbortSignal, { onOpen, on
       onOpen?.();
     };
   });
-  if (opened) return;
-  // Browsers hide the response to a failed handshake. The same request over HTTP throws the server's reason.
+  if (!opened) await explainFailedHandshake(path, signal);
+}
+
+/** Browsers hide the response to a failed handshake. The same request over HTTP throws the server's reason. */
+export async function explainFailedHandshake(path: string, signal?: AbortSignal): Promise<never> {
   await (await send(path, { accept: "*/*", signal })).body?.cancel();
   throw new Error("The server cannot be reached by WebSocket.");
 }

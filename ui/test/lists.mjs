@@ -4,6 +4,8 @@ import { eventually } from "./session.mjs";
 
 /** More than a page of the API's list. */
 const MANY = 520;
+/** More than the browser's six connections. */
+const WINDOWS = 7;
 
 /** @param {import("./session.mjs").Session} session */
 export async function lists({ page, screen, step, sees, open, link, button, api, path, namespace }) {
@@ -23,6 +25,11 @@ export async function lists({ page, screen, step, sees, open, link, button, api,
     await page.getByLabel("Search").fill("ITEM last=true");
     await sees(`1 of ${MANY + 1}`);
     await isFirst("item-99");
+    await link("item-99").click();
+    await sees("Age");
+    await page.getByRole("tab", { name: "YAML" }).waitFor();
+    await page.goBack();
+    await sees(`1 of ${MANY + 1}`);
     await page.getByLabel("Search").fill("");
   });
   await step("sort", async () => {
@@ -49,10 +56,36 @@ export async function lists({ page, screen, step, sees, open, link, button, api,
   });
 }
 
+/**
+ * Runs in the page. It records the watches that the page requests, and answers those of Secrets with `replies` first.
+ * @typedef {{ open: Map<WebSocket, Set<number>>, times: number[], replies: [code: number, body: object][] }} Tap
+ */
+function tapWatches() {
+  const tap = (/** @type {any} */ (window).tap = /** @type {Tap} */ ({ open: new Map(), times: [], replies: [] }));
+  const { send } = WebSocket.prototype;
+  WebSocket.prototype.send = function (/** @type {any} */ message) {
+    const { id, path } = this.url.endsWith("/ui/watches") ? JSON.parse(message) : {};
+    const ids = tap.open.get(this) ?? new Set();
+    tap.open.set(this, ids);
+    if (path && !path.includes("/v1/namespaces?")) ids.add(id);
+    else ids.delete(id);
+    const reply = path?.includes("/secrets?") && tap.times.push(Date.now()) && tap.replies.shift();
+    if (!reply) return send.call(this, message);
+    ids.delete(id);
+    const piece = new TextEncoder().encode(`1234${JSON.stringify(reply[1])}\n`).buffer;
+    new DataView(piece).setUint32(0, id);
+    for (const data of [JSON.stringify({ id, code: reply[0] }), piece, JSON.stringify({ id })]) setTimeout(() => this.dispatchEvent(new MessageEvent("message", { data })));
+  };
+}
+
 /** @param {import("./session.mjs").Session} session */
 export async function faults({ page, cluster: { relay }, step, sees, open, show, link, api, path }) {
   const warning = page.getByText("Live updates are interrupted");
-  const isWatch = (/** @type {URL} */ url) => url.pathname.endsWith("/secrets") && url.searchParams.has("watch");
+  await page.evaluate(tapWatches);
+  /** @param {Tap["replies"]} replies */
+  const answer = (replies) => page.evaluate((replies) => Object.assign(/** @type {any} */ (window).tap, { replies, times: [] }) && undefined, replies);
+  /** The number of watches on each socket that is open. */
+  const watches = () => page.evaluate(() => [.../** @type {Tap} */ (/** @type {any} */ (window).tap).open].flatMap(([socket, ids]) => (socket.readyState === WebSocket.OPEN ? [ids.size] : [])));
   /** @param {string} name */
   const create = (name) => api("POST", path("secrets"), { metadata: { name } });
   let lists = 0;
@@ -73,30 +106,32 @@ export async function faults({ page, cluster: { relay }, step, sees, open, show,
     await warning.waitFor({ state: "detached" });
     assert.equal(lists, 1, "the watch resumes without a list");
   });
+  await step("silent-server", async () => {
+    relay.silence();
+    await warning.waitFor();
+    await create("unheard");
+    relay.resume();
+    await link("unheard").waitFor();
+    await warning.waitFor({ state: "detached" });
+  });
   await step("watch-expired", async () => {
-    const body = `${JSON.stringify({ type: "ERROR", object: { kind: "Status", code: 410, message: "too old resource version" } })}\n`;
-    await page.route(isWatch, (route) => route.fulfill({ body }), { times: 1 });
+    await answer([[200, { type: "ERROR", object: { kind: "Status", code: 410, message: "too old resource version" } }]]);
     await outage(() => api("DELETE", path("secrets/missed")));
     await link("missed").waitFor({ state: "detached" });
     await warning.waitFor({ state: "detached" });
     assert.equal(lists, 2);
   });
   await step("watch-throttled", async () => {
-    /** @type {number[]} */
-    const times = [];
     await open("Overview");
     await sees("Nodes");
-    await page.route(isWatch, (route) => {
-      if (times.push(Date.now()) > 4) return route.fallback();
-      return route.fulfill({ status: 429, headers: times.length === 1 ? { "Retry-After": "2" } : {}, json: { message: "too many watches" } });
-    });
+    await answer([2, 0, 0, 0].map((retryAfterSeconds) => [429, { message: "too many watches", details: { retryAfterSeconds } }]));
     await open("Secret");
     await sees("too many watches");
     await create("late");
     await link("late").waitFor();
+    const times = await page.evaluate(() => /** @type {any} */ (window).tap.times);
     assert(times[1] - times[0] >= 1900, "Retry-After is respected");
     assert(times[4] - times[3] >= 2900, "the delay grows");
-    await page.unroute(isWatch);
   });
   await step("socket-resumes", async () => {
     await show("secrets.v1.", "first");
@@ -108,10 +143,6 @@ export async function faults({ page, cluster: { relay }, step, sees, open, show,
     await sees("Secret first does not exist.");
   });
   await step("watches-stop", async () => {
-    const watches = new Set();
-    page.on("websocket", (socket) => socket.url().includes("/v1/namespaces?") || (watches.add(socket), socket.on("close", () => watches.delete(socket))));
-    page.on("request", (request) => request.url().includes("watch=") && watches.add(request));
-    page.on("requestfailed", (request) => watches.delete(request));
     /** @param {boolean} value */
     const hide = (value) =>
       page.evaluate((value) => {
@@ -119,16 +150,33 @@ export async function faults({ page, cluster: { relay }, step, sees, open, show,
         document.dispatchEvent(new Event("visibilitychange"));
       }, value);
     await open("Overview");
-    await eventually(() => assert(watches.size > 6));
+    await eventually(async () => assert((await watches())[0] > 6));
     await open("Secret");
     await link("late").waitFor();
-    await eventually(() => assert.equal(watches.size, 1));
+    await eventually(async () => assert.deepEqual(await watches(), [1]));
     await hide(true);
-    await eventually(() => assert.equal(watches.size, 0));
+    await eventually(async () => assert.deepEqual(await watches(), []));
     await create("unseen");
     await hide(false);
     await link("unseen").waitFor();
     await open("Apply YAML");
-    await eventually(() => assert.equal(watches.size, 0));
+    await eventually(async () => assert.deepEqual(await watches(), [0]));
+  });
+  await step("many-windows", async () => {
+    const windows = [];
+    for (let count = 0; count < WINDOWS; count++) {
+      // A window that the page opens inherits its token.
+      const [opened] = await Promise.all([page.waitForEvent("popup"), page.evaluate(() => void window.open("#/list/secrets.v1."))]);
+      await opened.getByRole("link", { name: "late", exact: true }).waitFor();
+      windows.push(opened);
+    }
+    await create("everywhere");
+    for (const opened of windows) await opened.getByRole("link", { name: "everywhere" }).waitFor();
+    for (const opened of windows) await opened.close();
+  });
+  await step("stray-percent", async () => {
+    await page.evaluate(() => (location.hash = "#/show/secrets.v1./default/100%/about"));
+    await page.reload();
+    await sees("Secret 100% does not exist.");
   });
 }

@@ -7,8 +7,10 @@ export async function startRelay(server) {
   /** @type {Set<import("node:net").Socket>} */
   const clients = new Set();
   let isDown = false;
+  let isSilent = false;
   const listener = createServer((client) => {
     if (isDown) return client.destroy();
+    if (isSilent) return clients.add(client.on("error", () => {}));
     const upstream = connect(Number(server.port), server.hostname);
     clients.add(client);
     client.on("close", () => (clients.delete(client), upstream.destroy())).on("error", () => {});
@@ -26,8 +28,14 @@ export async function startRelay(server) {
       isDown = true;
       for (const client of clients) client.destroy();
     },
+    /** Passes nothing on and closes nothing, as a machine without power. */
+    silence() {
+      isSilent = true;
+      for (const client of clients) client.unpipe();
+    },
     resume() {
-      isDown = false;
+      if (isSilent) for (const client of clients) client.destroy();
+      isDown = isSilent = false;
     },
   };
 }

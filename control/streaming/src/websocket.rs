@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::io;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -110,15 +111,35 @@ pub async fn send_all<C>(connection: C, payloads: impl Stream<Item = Payload>)
 where
     C: AsyncRead + AsyncWrite + Unpin,
 {
+    exchange(connection, payloads, |_| ControlFlow::Continue(())).await;
+}
+
+/// The same, but `on_text` gets the client's text messages, and may end the connection.
+pub async fn exchange<C>(
+    connection: C,
+    payloads: impl Stream<Item = Payload>,
+    mut on_text: impl FnMut(&str) -> ControlFlow<()>,
+) where
+    C: AsyncRead + AsyncWrite + Unpin,
+{
     let (write, mut read) = accept(connection).await.split();
     let messages = payloads.map(|payload| match payload {
         Payload::Text(text) => Ok(Message::text(text)),
         Payload::Binary(bytes) => Ok(Message::Binary(bytes)),
     });
+    let listen = async {
+        while let Some(Ok(message)) = read.next().await {
+            if let Message::Text(text) = message
+                && on_text(&text).is_break()
+            {
+                break;
+            }
+        }
+    };
     tokio::select! {
         // An error means that the client has left.
         _ = messages.forward(ClosesInOrder::new(write)) => {}
-        () = async { while let Some(Ok(_)) = read.next().await {} } => {}
+        () = listen => {}
     }
 }
 

@@ -147,11 +147,11 @@ impl Dashboard {
         if request.uri().path() == ui::CLUSTER_PATH {
             return ui::cluster_name(&self.target.name, Some(&self.target.description));
         }
-        if let Some(query) =
-            ui::verdicts::Query::parse(request.uri()).filter(|_| request.method() == Method::GET)
-        {
-            return Box::pin(query.respond(self.client.clone())).await;
+        let (head, body) = request.into_parts();
+        if let Some(response) = ui::from_api(&head, || self.client.clone()) {
+            return response.await;
         }
+        let mut request = Request::from_parts(head, body);
         for header in [AUTHORIZATION, HOST, ORIGIN, REFERER, COOKIE] {
             request.headers_mut().remove(header);
         }

@@ -1,12 +1,16 @@
 //! The dashboard, a web page that shows the cluster: static files, built from `ui/`. Users sign in with their own
-//! tokens, and the page sends requests to the API like any other client. It gets the readiness of objects from [`verdicts`].
+//! tokens, and the page sends requests to the API like any other client. It gets the readiness of objects from
+//! `verdicts`, and its watches go through `watches`.
 
-pub mod verdicts;
+mod verdicts;
+mod watches;
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use futures::future::BoxFuture;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, LOCATION};
-use http::{HeaderValue, Response, StatusCode};
+use http::request::Parts;
+use http::{HeaderValue, Method, Response, StatusCode};
 use sampan_apiserver::{Body, PageData, Pages};
 use sampan_util::hex;
 
@@ -33,13 +37,26 @@ pub(crate) fn pages() -> Pages {
 
 /// What the dashboard requests beside the API, for the API server.
 pub(crate) fn data(cluster: String) -> PageData {
-    Arc::new(move |uri, api| {
-        if uri.path() == CLUSTER_PATH {
+    Arc::new(move |request, api| {
+        if request.uri.path() == CLUSTER_PATH {
             return Some(Box::pin(std::future::ready(cluster_name(&cluster, None))));
         }
-        let query = verdicts::Query::parse(uri).filter(|_| DASHBOARD.is_built)?;
-        Some(Box::pin(query.respond(kube::Client::new(api, "default"))))
+        from_api(request, || kube::Client::new(api, "default"))
     })
+}
+
+/// Responds to a request for verdicts or watches, with a client that acts for its user; `None` for another request.
+pub fn from_api(
+    request: &Parts,
+    client: impl FnOnce() -> kube::Client,
+) -> Option<BoxFuture<'static, Response<Body>>> {
+    if !DASHBOARD.is_built || request.method != Method::GET {
+        return None;
+    }
+    if request.uri.path() == watches::PATH {
+        return Some(watches::respond(request, client()));
+    }
+    Some(Box::pin(verdicts::Query::parse(&request.uri)?.respond(client())))
 }
 
 /// The response at [`CLUSTER_PATH`].

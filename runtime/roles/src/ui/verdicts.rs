@@ -20,7 +20,7 @@ const MAX_OBJECTS: usize = 5000;
 
 /// A request for verdicts.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Query {
+pub(super) struct Query {
     /// The path and query of the list's first page.
     list: String,
     /// The same for the pods in its namespace.
@@ -29,7 +29,7 @@ pub struct Query {
 
 impl Query {
     /// `None` if this is no such request.
-    pub fn parse(uri: &Uri) -> Option<Self> {
+    pub(super) fn parse(uri: &Uri) -> Option<Self> {
         let segments: Vec<_> = uri.path().strip_prefix(PREFIX)?.split('/').collect();
         let (group, version, plural, namespace) = match *segments.as_slice() {
             _ if !segments.iter().all(|segment| live::is_path_segment(segment)) => return None,
@@ -51,7 +51,7 @@ impl Query {
     }
 
     /// Reads the objects through `client`. A refusal of the API is passed on.
-    pub async fn respond(self, client: kube::Client) -> Response<Body> {
+    pub(super) async fn respond(self, client: kube::Client) -> Response<Body> {
         let (code, body) = match self.verdicts(&Applier::new(client, "sampan-dashboard")).await {
             Ok(items) => (StatusCode::OK, json!({"items": items})),
             Err(error) => {
