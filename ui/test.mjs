@@ -1,13 +1,13 @@
 // What people do with the page, in a real browser:  node test.mjs ADDRESS [TOKEN]
 // The cluster has one node and examples/hello, and is drained: use one that serves nothing else. ADDRESS is what
 // `sampan dashboard` prints, or the page at a server's own port, where TOKEN signs in.
-// SAMPAN names the binary, with which the group "releases" makes bundles.
+// SAMPAN names the binary, with which the group "releases" makes bundles. It writes the server's key to SERVER_KEY.
 // SCREENSHOTS names a directory for pictures. ONLY selects screens and groups, such as "phone drain logs".
 // FROM_TREE=1 tests the script and the styles in dist/ instead of the binary's, which then needs no new build.
 import assert from "node:assert/strict";
-import { cronJobs, drain, rollouts } from "./test/actions.mjs";
+import { cronJobs, drain, rollouts, scaling } from "./test/actions.mjs";
 import { launch } from "./test/browser.mjs";
-import { editing } from "./test/editing.mjs";
+import { applying, editing } from "./test/editing.mjs";
 import { claims, nodes, problems } from "./test/health.mjs";
 import { faults, lists } from "./test/lists.mjs";
 import { logs } from "./test/logs.mjs";
@@ -23,7 +23,7 @@ const [address, token] = process.argv.slice(2);
 const server = new URL(address);
 const relay = await startRelay(server);
 const cluster = { server, relay, token: token ?? server.hash.replace("#token=", "") };
-const groups = { views, lists, faults, logs, editing, secrets, claims, problems, rollouts, cronJobs, releases, permissions, nodes, drain, sites };
+const groups = { views, lists, faults, logs, editing, applying, scaling, secrets, claims, problems, rollouts, cronJobs, releases, permissions, nodes, drain, sites };
 const screens = /** @type {const} */ (["wide", "phone"]);
 
 const only = process.env.ONLY?.split(" ") ?? [];
@@ -41,7 +41,10 @@ for (const screen of screens.filter((screen) => isSelected(screen, screens))) {
     if (!token) return;
     await page.getByLabel("Token").fill("wrong");
     await button("Sign in").click();
-    await sees("Unauthorized");
+    await sees("The token is wrong, or has expired");
+    await page.getByLabel("Token").fill(`“${token}”`);
+    await button("Sign in").click();
+    await sees("No token has the character “");
     await page.getByLabel("Token").fill(token);
     await button("Sign in").click();
     await sees("Sign out");

@@ -6,8 +6,8 @@ import { age } from "./figures";
 import { useClock } from "./hooks";
 import { Kept } from "./kept";
 import { KeptData } from "./kept-data";
-import { SITE_LABEL, claims, configMaps, controllerOf, cronJobs, findKind, isKind, jobs, nodes, podSelector, pods, sites } from "./kinds";
-import { Links, hasLinks, useEntrances } from "./links";
+import { ROLLOUT_KINDS, SITE_LABEL, claims, configMaps, controllerOf, cronJobs, findKind, isKind, jobs, nodes, podSelector, pods, sites } from "./kinds";
+import { Links, WorkloadLinks, hasLinks, useEntrances } from "./links";
 import { List } from "./list";
 import { NodeProblems, StandIn } from "./node";
 import { Card, type Fact, Facts, Notice, ObjectLink } from "./parts";
@@ -35,6 +35,7 @@ function facts(kind: Kind, object: Json, all: Kind[]): Fact[] {
     ["Node", isKind(kind, pods) && spec.nodeName && <ObjectLink kind={nodes} namespace="" name={spec.nodeName} />],
     ["Address", !kind.group && (status.podIP ?? spec.clusterIP ?? status.addresses?.[0]?.address)],
     ["Scheduling", isKind(kind, nodes) && (spec.unschedulable ? "Cordoned: no new pods" : "Accepts new pods")],
+    ["Rollout", isKind(kind, ...ROLLOUT_KINDS) && spec.paused && "Paused: changes of the template replace no pods"],
     ["Schedule", isKind(kind, cronJobs) && [spec.schedule, spec.timeZone, spec.suspend && "suspended", lastRun].filter(Boolean).join(", ")],
     ["Labels", labels.length > 0 && <>{labels}</>],
   ];
@@ -64,6 +65,7 @@ export function About({ target, object, all }: { target: ObjectRef; object: Json
       {isKind(kind, nodes) && <KeptData node={object} />}
       {isKind(kind, sites) && <SiteProblems all={all} site={object} />}
       {isKind(kind, claims) && <ClaimStorage claim={object} />}
+      {isKind(kind, ...ROLLOUT_KINDS) && <WorkloadLinks workload={object} />}
       <UsageCharts usage={usage} />
       {isPod && <Containers pod={object} />}
       {isPod && <Volumes pod={object} />}

@@ -1,18 +1,20 @@
 // The buttons of an object. Each is shown only to users who may do what it does.
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
-import { type Json, MANAGER, type ObjectRef, get, objectPath, patch, path, post, query, send } from "./api";
+import { type Json, type Kind, MANAGER, type ObjectRef, objectPath, patch, path, post, query, send } from "./api";
 import { Confirm } from "./dialog";
 import { DrainDialog } from "./drain-dialog";
-import { useAction } from "./hooks";
-import { ROLLOUT_KINDS, cronJobs, isKind, jobs, nodes, pods, replicaSets, replicationControllers } from "./kinds";
+import { ROLLOUT_KINDS, claims, cronJobs, definitions, isKind, jobs, namespaces, nodes, persistentVolumes, pods, releases, replicaSets, replicationControllers, sites } from "./kinds";
 import { Button, Notice, Problem, address } from "./parts";
 import { type Permission, useAllowed } from "./permissions";
-import { retryOnConflict } from "./retry";
 import { revisionKind } from "./rollback";
 import { RollbackDialog } from "./rollback-dialog";
+import { Scale } from "./scale";
 
-type ActionProps = {
+/** The longest time between the halves of a double click, in milliseconds. */
+const DOUBLE_CLICK = 1000;
+
+export type ActionProps = {
   target: ObjectRef;
   object: Json;
   /** Runs a request that needs no confirmation, and shows its error. */
@@ -30,41 +32,21 @@ function Allowed({ needs, children }: { needs: Permission[]; children: Component
 /** The UID makes the API refuse the patch if the object has been replaced by another of its name. */
 const patchSpec = ({ target, object }: ActionProps, spec: Json) => patch(objectPath(target), { metadata: { uid: object.metadata.uid }, spec });
 
-/** Fails if the number of replicas is no longer the one that the page shows: "one more" might otherwise remove pods. */
-function setReplicas(target: ObjectRef, shown: Json, replicas: number): Promise<void> {
-  return retryOnConflict(async () => {
-    const { metadata, spec } = await get(objectPath(target));
-    // A second click may come before the watch has shown the result of the first.
-    if (metadata.uid !== shown.metadata.uid || ![shown.spec.replicas, replicas].includes(spec.replicas)) {
-      throw new Error(`${target.kind.kind} ${target.name} has changed meanwhile, and was not scaled. Its number of replicas is ${spec.replicas}.`);
-    }
-    await patch(`${objectPath(target)}/scale`, { metadata: { resourceVersion: metadata.resourceVersion }, spec: { replicas } });
-  });
-}
-
-function Scale({ target, object, run, open }: ActionProps) {
-  const replicas: number = object.spec.replicas;
-  const scale = (replicas: number) => setReplicas(target, object, replicas);
-  const deletesClaims = object.spec.volumeClaimTemplates?.length > 0 && object.spec.persistentVolumeClaimRetentionPolicy?.whenScaled === "Delete";
-  const confirm = (to: number) =>
-    open(
-      <Confirm title={`Scale ${target.name} to ${to}?`} verb={`Scale to ${to}`} colour="btn-error" action={() => scale(to).then(() => open())} onClose={() => open()}>
-        Its last pod is stopped.
-        {deletesClaims && " That pod's PersistentVolumeClaims are deleted too, and their data may be lost: the StatefulSet has whenScaled: Delete."}
-      </Confirm>,
-    );
-  const fewer = () => (replicas === 1 || deletesClaims ? confirm(replicas - 1) : run(() => scale(replicas - 1)));
+/** Changes a switch of the spec. It rests after a click: the second half of a double click would change it back. */
+function Switch({ field, whenOn, whenOff, ...props }: ActionProps & { field: string; whenOn: string; whenOff?: string }) {
+  const [isResting, setResting] = useState(false);
+  const isOn = Boolean(props.object.spec?.[field]);
+  const click = () => {
+    setResting(true);
+    setTimeout(() => setResting(false), DOUBLE_CLICK);
+    props.run(() => patchSpec(props, { [field]: !isOn }));
+  };
+  if (!isOn && !whenOff) return null;
   return (
-    <Allowed needs={[{ ...target, verb: "patch", subresource: "scale" }]}>
-      <div class="join">
-        <button type="button" class="btn btn-sm join-item" aria-label="One replica fewer" disabled={!replicas} onClick={fewer}>
-          −
-        </button>
-        <span class="btn btn-sm join-item pointer-events-none">{replicas}</span>
-        <button type="button" class="btn btn-sm join-item" aria-label="One replica more" onClick={() => run(() => scale(replicas + 1))}>
-          +
-        </button>
-      </div>
+    <Allowed needs={[{ ...props.target, verb: "patch" }]}>
+      <Button disabled={isResting} onClick={click}>
+        {isOn ? whenOn : whenOff}
+      </Button>
     </Allowed>
   );
 }
@@ -84,6 +66,7 @@ function Rollout(props: ActionProps) {
   );
   return (
     <>
+      <Switch {...props} field="paused" whenOn="Resume" />
       <Allowed needs={[mayPatch]}>
         <Button onClick={() => open(restartDialog)}>Restart</Button>
       </Allowed>
@@ -95,14 +78,11 @@ function Rollout(props: ActionProps) {
 }
 
 function NodeActions(props: ActionProps) {
-  const { target, object, run, open } = props;
-  const cordoned = Boolean(object.spec?.unschedulable);
+  const { target, open } = props;
   const mayPatch = { ...target, verb: "patch" };
   return (
     <>
-      <Allowed needs={[mayPatch]}>
-        <Button onClick={() => run(() => patchSpec(props, { unschedulable: !cordoned }))}>{cordoned ? "Uncordon" : "Cordon"}</Button>
-      </Allowed>
+      <Switch {...props} field="unschedulable" whenOn="Uncordon" whenOff="Cordon" />
       <Allowed needs={[mayPatch, { kind: pods, verb: "list" }, { kind: pods, verb: "create", subresource: "eviction" }]}>
         <Button onClick={() => open(<DrainDialog node={target.name} onClose={() => open()} />)}>Drain</Button>
       </Allowed>
@@ -122,7 +102,7 @@ function manualJob({ metadata: { name, uid }, spec: { jobTemplate } }: Json): Js
 }
 
 function CronJobActions(props: ActionProps) {
-  const { target, object, run, open } = props;
+  const { target, object, open } = props;
   const { namespace, name } = target;
   const createJob = async () => {
     const job = await post(path(jobs, namespace) + query(MANAGER), manualJob(object));
@@ -138,11 +118,20 @@ function CronJobActions(props: ActionProps) {
       <Allowed needs={[{ kind: jobs, namespace, verb: "create" }]}>
         <Button onClick={() => open(runDialog)}>Run now</Button>
       </Allowed>
-      <Allowed needs={[{ ...target, verb: "patch" }]}>
-        <Button onClick={() => run(() => patchSpec(props, { suspend: !object.spec.suspend }))}>{object.spec.suspend ? "Resume" : "Suspend"}</Button>
-      </Allowed>
+      <Switch {...props} field="suspend" whenOn="Resume" whenOff="Suspend" />
     </>
   );
+}
+
+/** What else the deletion of an object does. */
+function consequence(kind: Kind): string {
+  if (isKind(kind, releases)) return "Its objects stay and keep running, but are not updated any more. Its version and its failures are forgotten.";
+  if (isKind(kind, namespaces)) return "All objects in it are deleted too, and the data of its claims may be.";
+  if (isKind(kind, definitions)) return "All objects of its kind are deleted too.";
+  if (isKind(kind, claims, persistentVolumes)) return "Its data is deleted too, unless the volume's reclaim policy is Retain.";
+  if (isKind(kind, nodes)) return "Its pods are deleted too. The machine stays a member of the cluster until 'sampan node remove' removes it.";
+  if (isKind(kind, ...ROLLOUT_KINDS, replicaSets, replicationControllers, jobs, cronJobs)) return "Its pods are deleted too.";
+  return "Objects that name it as their owner are deleted too.";
 }
 
 function Delete({ target, object, open }: ActionProps) {
@@ -154,7 +143,7 @@ function Delete({ target, object, open }: ActionProps) {
   };
   const dialog = (
     <Confirm title={`Delete ${target.kind.kind} ${target.name}?`} verb="Delete" colour="btn-error" action={remove} onClose={() => open()}>
-      All that belongs to it is deleted too. This cannot be undone.
+      {consequence(target.kind)} This cannot be undone.
     </Confirm>
   );
   return (
@@ -168,17 +157,26 @@ function Delete({ target, object, open }: ActionProps) {
 
 export function Actions({ target, object }: { target: ObjectRef; object: Json }) {
   const { kind } = target;
-  const { error, run } = useAction();
-  const [{ dialog, message }, show] = useState<{ dialog?: ComponentChildren; message?: string }>({});
+  // Only the outcome of the latest action is shown.
+  const [{ dialog, message, error }, show] = useState<{ dialog?: ComponentChildren; message?: string; error?: Error }>({});
+  const run = (request: () => Promise<unknown>) => {
+    show({});
+    request().catch((error) => show((shown) => ({ dialog: shown.dialog, error })));
+  };
   const props: ActionProps = { target, object, run, open: (dialog) => show({ dialog }), report: (message) => show({ message }) };
   const scales = isKind(kind, ...ROLLOUT_KINDS, replicaSets, replicationControllers) && typeof object.spec?.replicas === "number";
   return (
     <>
-      {scales && <Scale {...props} />}
+      {scales && (
+        <Allowed needs={[{ ...target, verb: "patch", subresource: "scale" }]}>
+          <Scale {...props} />
+        </Allowed>
+      )}
       {isKind(kind, ...ROLLOUT_KINDS) && <Rollout {...props} />}
       {isKind(kind, nodes) && <NodeActions {...props} />}
       {isKind(kind, cronJobs) && <CronJobActions {...props} />}
-      {kind.verbs.includes("delete") && <Delete {...props} />}
+      {/* A Site only sums up nodes and namespaces, and would return at once. */}
+      {kind.verbs.includes("delete") && !isKind(kind, sites) && <Delete {...props} />}
       {dialog}
       {(error || message) && <div class="w-full">{error ? <Problem error={error} /> : <Notice type="success">{message}</Notice>}</div>}
     </>

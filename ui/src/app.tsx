@@ -1,7 +1,7 @@
 // The page's frame: signing in, the current view, and the navigation.
 import { render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { type Kind, discover, get, session, signOut } from "./api";
+import { type Kind, decodeAddress, discover, get, session, signOut } from "./api";
 import { Apply } from "./apply";
 import { usePoll, useWatch, useWatchError } from "./hooks";
 import { isKind, namespaces, pods, releases, sites } from "./kinds";
@@ -9,7 +9,7 @@ import { List } from "./list";
 import { ObjectView } from "./object";
 import { Overview } from "./overview";
 import { Loading, Notice, Problem, Select, address } from "./parts";
-import { useMayList } from "./permissions";
+import { useRights } from "./permissions";
 import { ReleaseList } from "./release-page";
 import { Sites } from "./sites";
 import { useUsage } from "./usage";
@@ -24,7 +24,7 @@ const COMMON = [
 
 function SignIn({ onToken }: { onToken: () => void }) {
   const [token, setToken] = useState("");
-  const [error, setError] = useState<Error>();
+  const [error, setError] = useState<Error | string>(session.signOutReason);
   const submit = async (event: Event) => {
     event.preventDefault();
     session.token = token.trim();
@@ -69,7 +69,7 @@ function SignIn({ onToken }: { onToken: () => void }) {
 }
 
 function useRoute(): string[] {
-  const read = () => location.hash.replace(/^#\//, "").split("/").map(decodeURIComponent);
+  const read = () => location.hash.replace(/^#\//, "").split("/").map(decodeAddress);
   const [route, setRoute] = useState(read);
   useEffect(() => {
     const changed = () => setRoute(read());
@@ -84,7 +84,7 @@ function closeDrawer() {
   if (drawer) drawer.checked = false;
 }
 
-function Menu({ all, current, isForReleases }: { all: Kind[]; current: string; isForReleases: boolean }) {
+function Menu({ all, current, isForReleases, mayApply }: { all: Kind[]; current: string; isForReleases: boolean; mayApply: boolean }) {
   const builtIn = COMMON.flatMap((name) => all.filter((kind) => kind.plural === name).slice(0, 1));
   const common = [...[releases, sites].flatMap((wanted) => all.filter((kind) => isKind(kind, wanted))), ...builtIn];
   const others = all.filter((kind) => !common.includes(kind)).sort((a, b) => a.kind.localeCompare(b.kind));
@@ -105,7 +105,7 @@ function Menu({ all, current, isForReleases }: { all: Kind[]; current: string; i
         </li>
       )}
       {common.map(entry)}
-      {!isForReleases && (
+      {mayApply && (
         <li>
           <a href="#/new">Apply YAML</a>
         </li>
@@ -144,7 +144,7 @@ function ClusterName() {
   }, [name]);
   return (
     <a href="#/" class="min-w-0 flex-1 leading-tight" title={last.current?.description ?? name}>
-      <div class="text-xs opacity-60">sampan</div>
+      <div class="text-xs opacity-70">sampan</div>
       <div class="line-clamp-2 font-semibold wrap-anywhere max-sm:text-sm" data-cluster>
         {name}
       </div>
@@ -162,15 +162,16 @@ function WatchWarning() {
 }
 
 function Cluster() {
-  const { value: discovered, error } = usePoll({ key: "discovery", load: discover, interval: () => Infinity });
+  const [applications, setApplications] = useState(0);
+  const { value: discovered, error } = usePoll({ key: "discovery", load: discover, interval: () => Infinity, trigger: applications });
   // Discovery is repeated when the tab becomes visible. A failure then must not remove the view, which may hold an edit.
   const lastDiscovered = useRef(discovered);
   const all = (lastDiscovered.current = discovered ?? lastDiscovered.current);
   const [namespace, setNamespace] = useState(sessionStorage.getItem(NAMESPACE_KEY) ?? "");
   useEffect(() => sessionStorage.setItem(NAMESPACE_KEY, namespace), [namespace]);
   const route = useRoute();
-  const mayList = useMayList(namespace);
-  // A user who only looks after Releases begins with them, and is offered nothing that would be refused.
+  const { mayList, mayApply = false } = useRights(namespace) ?? {};
+  // A user who only looks after Releases begins with them.
   const isForReleases = Boolean(mayList?.(releases) && !mayList(pods));
   const [view, kindName, ...rest] = isForReleases && !route[0] ? ["list", address.kind(releases)] : route;
   useEffect(() => {
@@ -181,8 +182,8 @@ function Cluster() {
   const kind = all.find((kind) => address.kind(kind) === kindName);
 
   let content = <Overview all={all} namespace={namespace} />;
-  if (view === "new") content = <Apply all={all} namespace={namespace} />;
-  else if (view && !kind) content = <Problem error="The API does not have this kind any more." />;
+  if (view === "new") content = <Apply namespace={namespace} onApplied={() => setApplications((count) => count + 1)} />;
+  else if (view && !kind) content = <Problem error="This address names no kind that the API has." />;
   else if (view === "list" && kind && isKind(kind, sites)) content = <Sites group={rest[0]} />;
   else if (view === "list" && kind && isKind(kind, releases)) content = <ReleaseList />;
   else if (view === "list" && kind) content = <ListView kind={kind} namespace={namespace} key={kindName} />;
@@ -200,7 +201,7 @@ function Cluster() {
           </label>
           <ClusterName />
           <NamespaceField value={namespace} onSelect={setNamespace} />
-          <button type="button" class="btn btn-ghost btn-sm max-sm:px-1" onClick={signOut}>
+          <button type="button" class="btn btn-ghost btn-sm max-sm:px-1" onClick={() => signOut()}>
             Sign out
           </button>
         </header>
@@ -211,7 +212,7 @@ function Cluster() {
       </div>
       <nav class="drawer-side z-20">
         <label for="drawer" class="drawer-overlay" aria-label="Close the menu" />
-        <Menu all={isForReleases ? all.filter(mayList) : all} isForReleases={isForReleases} current={kindName ?? (view === "new" ? "new" : "")} />
+        <Menu all={all.filter(mayList)} isForReleases={isForReleases} mayApply={mayApply} current={kindName ?? (view === "new" ? "new" : "")} />
       </nav>
     </div>
   );
@@ -223,4 +224,6 @@ function Page() {
 }
 
 session.fromAddress();
+// A link that is pasted into an open page changes only its fragment.
+addEventListener("hashchange", () => session.fromAddress() && location.reload());
 render(<Page />, document.body);

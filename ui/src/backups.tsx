@@ -17,7 +17,7 @@ export function Backups() {
           facts={[
             ["Destination", status.destination],
             ["Last sound backup", status.lastSound ? `${age(status.lastSound.time)} ago` : "none"],
-            ["Last failure", status.lastFailure && `${age(status.lastFailure.time)} ago: ${status.lastFailure.message}`],
+            ["Last failure", status.lastFailure?.time > (status.lastSound?.time ?? "") && `${age(status.lastFailure.time)} ago: ${status.lastFailure.message}`],
             ["Contents", `objects${status.hasData ? " and data" : ""}, ${status.hasKeys ? "with" : "without"} the keys that a new machine needs`],
           ]}
         />

@@ -42,7 +42,7 @@ function Chart({ resource, samples }: { resource: keyof typeof RESOURCES; sample
     <div class="min-w-0 text-sm">
       <div class="flex gap-2">
         {title} <b>{format(selected[resource])}</b>
-        <span class="grow text-right opacity-60">{selected === last ? `peak ${format(peak)}` : new Date(selected.time).toLocaleTimeString()}</span>
+        <span class="grow text-right opacity-70">{selected === last ? `peak ${format(peak)}` : new Date(selected.time).toLocaleTimeString()}</span>
       </div>
       <svg
         role="img"
@@ -64,7 +64,7 @@ function Chart({ resource, samples }: { resource: keyof typeof RESOURCES; sample
         })}
         <path d={`M${x(selected)},${y(selected)}h0`} class="stroke-current stroke-6" stroke-linecap="round" vector-effect="non-scaling-stroke" />
       </svg>
-      <div class="flex justify-between text-xs opacity-60">
+      <div class="flex justify-between text-xs opacity-70">
         <span>{duration(span / 1000)} ago</span>
         <span>now</span>
       </div>

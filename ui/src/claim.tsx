@@ -53,7 +53,7 @@ function ClaimPod({ pod, claim }: { pod: Json; claim: string }) {
   const paths = new Set(mounts.filter((mount) => volumes.includes(mount.name)).map(({ mountPath }) => mountPath));
   return (
     <>
-      <ObjectLink kind={pods} namespace={namespace} name={name} /> <State text={podState(pod)} /> <span class="opacity-60">{[...paths].join(", ")}</span>
+      <ObjectLink kind={pods} namespace={namespace} name={name} /> <State text={podState(pod)} /> <span class="opacity-70">{[...paths].join(", ")}</span>
     </>
   );
 }

@@ -36,7 +36,8 @@ export function Confirm({ title, verb, colour = "btn-primary", action, onClose, 
       <button type="button" class="btn" disabled={busy} onClick={onClose}>
         Cancel
       </button>
-      <button type="button" class={`btn ${colour}`} disabled={busy || !action} onClick={() => action && run(action)}>
+      {/* The second half of a double click must not confirm what the first has asked. */}
+      <button type="button" class={`btn ${colour}`} disabled={busy || !action} onClick={({ detail }) => detail < 2 && action && run(action)}>
         {verb}
       </button>
     </>

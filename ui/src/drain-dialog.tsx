@@ -2,8 +2,8 @@
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { Dialog } from "./dialog";
 import { type DrainOptions, type PodProgress, type PodState, drain, plan, podsOn } from "./drain";
-import { usePoll } from "./hooks";
-import { objectKey } from "./kinds";
+import { usePoll, useWatch } from "./hooks";
+import { nodes, objectKey, silenceOf } from "./kinds";
 import { Checkbox, Loading, Notice, Problem } from "./parts";
 
 const BADGES: Record<PodState, [colour: string, text: string]> = {
@@ -42,6 +42,7 @@ export function DrainDialog({ node, onClose }: { node: string; onClose: () => vo
   };
   const entries = run ? run.progress : preview.value?.map((pod) => plan(pod, options));
   const isRunning = run?.phase === "running";
+  const isOffline = useWatch({ kind: nodes, namespace: "", name: node }).items?.some(silenceOf);
   const buttons = (
     <>
       <button type="button" class="btn" onClick={isRunning ? () => stop.abort() : onClose}>
@@ -56,6 +57,9 @@ export function DrainDialog({ node, onClose }: { node: string; onClose: () => vo
   );
   return (
     <Dialog title={`Drain ${node}${run ? "" : "?"}`} onClose={onClose} isBusy={isRunning} buttons={buttons}>
+      {isOffline && (
+        <Notice type="warning">{`Node ${node} is offline. Its pods may still run, and the drain cannot end until it returns and has stopped them.`}</Notice>
+      )}
       {run ? (
         <Outcome node={node} run={run} />
       ) : (
@@ -73,7 +77,7 @@ export function DrainDialog({ node, onClose }: { node: string; onClose: () => vo
       <ul class="space-y-1">
         {entries?.map(({ pod, state, reason }) => (
           <li key={pod.metadata.uid} class="wrap-anywhere">
-            <span class={`badge badge-sm ${BADGES[state][0]}`}>{BADGES[state][1]}</span> {objectKey(pod)} <span class="opacity-60">{reason}</span>
+            <span class={`badge badge-sm ${BADGES[state][0]}`}>{BADGES[state][1]}</span> {objectKey(pod)} <span class="opacity-70">{reason}</span>
           </li>
         ))}
       </ul>

@@ -16,11 +16,11 @@ export function Events({ kind, namespace, name }: ObjectRef) {
   if (!items) return error ? <Problem error={error} /> : <Loading />;
   return (
     <Card title="Events">
-      {items.length === 0 && <p class="opacity-60">None within the last hour.</p>}
+      {items.length === 0 && <p class="opacity-70">None within the last hour.</p>}
       {newestFirst(items).map((event) => (
         <div key={event.metadata.uid} class="text-sm break-words">
-          <span class="opacity-60">{age(time(event))}</span> <State text={event.type} /> <b>{event.reason}</b> {event.message}
-          {event.count > 1 && <span class="opacity-60"> ({event.count} times)</span>}
+          <span class="opacity-70">{age(time(event))}</span> <State text={event.type} /> <b>{event.reason}</b> {event.message}
+          {event.count > 1 && <span class="opacity-70"> ({event.count} times)</span>}
         </div>
       ))}
     </Card>

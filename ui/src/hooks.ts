@@ -9,7 +9,7 @@ const REDRAW_DELAY = 100;
 /** The shortest pause between two loads of a poll, in milliseconds. */
 const MIN_PAUSE = 1000;
 
-function useRedraw(): () => void {
+export function useRedraw(): () => void {
   const [, setCount] = useState(0);
   return () => setCount((count) => count + 1);
 }
@@ -32,6 +32,13 @@ export function useEvent(name: string) {
     redraw();
     return () => removeEventListener(name, redraw);
   }, [name]);
+}
+
+/** A state that the browser's history keeps with the present view, so that Back restores it. */
+export function useViewState<T>(name: string, initial: T): [T, (value: T) => void] {
+  const [value, setValue] = useState<T>(history.state?.[name] ?? initial);
+  useEffect(() => history.replaceState({ ...history.state, [name]: value }, ""), [value, location.hash]);
+  return [value, setValue];
 }
 
 /** Runs a task while the tab is visible; its signal aborts when the tab is hidden, `key` changes or the view is left. */
@@ -109,6 +116,8 @@ export function usePoll<T>({ key, load, interval, trigger }: Poll<T>): { value?:
   useTask(async (signal) => {
     const backoff = new Backoff();
     signal.addEventListener("abort", () => wake.current.abort());
+    // A view that returns must not show what it had when it left.
+    if (!key) setState({});
     while (key && !signal.aborted) {
       const woken = (wake.current = new AbortController()).signal;
       const start = performance.now();
@@ -122,7 +131,7 @@ export function usePoll<T>({ key, load, interval, trigger }: Poll<T>): { value?:
         await Promise.all([sleep(pause, signal), sleep(interval(value), woken)]);
       } catch (error) {
         if (signal.aborted) return;
-        if (hasCode(error, 401)) return signOut();
+        if (hasCode(error, 401)) return signOut(error.message);
         setState({ key, error: error as Error });
         await backoff.wait(signal, error);
       }

@@ -3,10 +3,13 @@ import { useState } from "preact/hooks";
 import { type Json, get, list, path, post } from "./api";
 import { Confirm } from "./dialog";
 import { age, bytes } from "./figures";
-import { usePoll } from "./hooks";
-import { nodes, persistentVolumes } from "./kinds";
+import { usePoll, useWatches } from "./hooks";
+import { isMetered, nodes, persistentVolumes, releases, siteReleases } from "./kinds";
 import { Button, Card } from "./parts";
 import { useAllowed } from "./permissions";
+
+/** The milliseconds between two lists. No object says when a node has removed a directory, or has kept messages. */
+const INTERVAL = 30_000;
 
 const ROLES: Record<string, string> = {
   Volume: "the data of a claim that is gone",
@@ -21,6 +24,17 @@ const ROLES: Record<string, string> = {
 function isNamedBy(directory: Json, { spec = {} }: Json): boolean {
   const held = `${spec.hostPath?.path ?? spec.local?.path}/`;
   return directory.role ? held.startsWith(`${directory.path}/`) : held.includes(`/${directory.path.split("/").pop()}/`);
+}
+
+/** Which Release has made a directory, and at which version; nothing if no status names it. */
+function originOf({ path }: Json, node: string, { metadata, status = {} }: Json): string | undefined {
+  const release = `Release ${metadata.name}`;
+  const kept = status.keptData?.find((kept: Json) => kept.node === node && kept.path === path);
+  if (kept) return `${release}, written by version ${kept.version}`;
+  const name = path.split("/").at(-2);
+  if (!status.copies?.some((copy: Json) => copy.name === name)) return undefined;
+  const update = status.next?.copy === name ? status.next : status.probation?.copy === name && status.current;
+  return update ? `${release}, from before version ${update.version}` : release;
 }
 
 async function load(proxy: string, signal?: AbortSignal): Promise<Json[]> {
@@ -46,7 +60,12 @@ export function KeptData({ node }: { node: Json }) {
   const isReady = node.status?.conditions?.some(({ type, status }: Json) => type === "Ready" && status === "True");
   const isAllowed = useAllowed({ verb: "create", kind: nodes, name, subresource: "proxy" });
   const [chosen, choose] = useState<string>();
-  const { value } = usePoll({ key: isAllowed && isReady ? proxy : "", load: (signal) => load(proxy, signal), interval: () => Infinity, trigger: chosen });
+  const key = isAllowed && isReady ? proxy : "";
+  const kinds = key ? [persistentVolumes, releases, siteReleases] : [];
+  const [volumes = [], ...owners] = useWatches(kinds.map((kind) => ({ kind, namespace: "" }))).map(({ items = [] }) => items);
+  const steps = owners.flat().map(({ status = {} }) => [status.copies, status.keptData, status.next?.step]);
+  const trigger = JSON.stringify([chosen, volumes.map(({ metadata }) => metadata.uid), steps]);
+  const { value } = usePoll({ key, load: (signal) => load(proxy, signal), interval: () => (isMetered(node) ? Infinity : INTERVAL), trigger });
   if (!value?.length) return null;
   return (
     <Card title="Kept data">
@@ -54,6 +73,7 @@ export function KeptData({ node }: { node: Json }) {
         <div key={directory.path} class="flex items-center gap-2 text-sm">
           <div class="grow wrap-anywhere">
             <div class="font-medium">{directory.path}</div>
+            <div>{owners.flat().map((owner) => originOf(directory, name, owner)).find(Boolean)}</div>
             <div class="opacity-70">
               {ROLES[directory.role ?? "Volume"]}
               {directory.bytes !== undefined && `, ${bytes(directory.bytes)}`}, changed {age(new Date(directory.modified * 1000).toISOString())} ago

@@ -49,7 +49,7 @@ export function KeptObjects({ all, namespace, releases = [] }: { all: Kind[]; na
               <a class="link link-hover font-medium break-all" href={link}>
                 {kind.kind} {name}
               </a>
-              <span class="text-sm opacity-60">{[namespace, release && `release ${release}`].filter(Boolean).join(", ")}</span>
+              <span class="text-sm opacity-70">{[namespace, release && `release ${release}`].filter(Boolean).join(", ")}</span>
             </div>
             <Kept object={object} />
           </div>

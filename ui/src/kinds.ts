@@ -24,6 +24,7 @@ export const jobs = builtIn("batch", "Job");
 export const cronJobs = builtIn("batch", "CronJob");
 export const ingresses = builtIn("networking.k8s.io", "Ingress", "ingresses");
 export const ingressClasses = { ...builtIn("networking.k8s.io", "IngressClass", "ingressclasses"), namespaced: false };
+export const definitions = { ...builtIn("apiextensions.k8s.io", "CustomResourceDefinition"), namespaced: false };
 export const leases = builtIn("coordination.k8s.io", "Lease");
 export const releases = { ...builtIn("sampan.dev", "Release"), namespaced: false };
 export const siteReleases = builtIn("sampan.dev", "SiteRelease");
@@ -53,6 +54,9 @@ export const objectKey = ({ metadata }: Json) => `${metadata.namespace ?? ""}/${
 export const controllerOf = (object: Json): Json | undefined => object.metadata.ownerReferences?.find((owner: Json) => owner.controller);
 
 export const isMetered = (node: Json) => node.metadata.labels?.["sampan.dev/link"] === "metered";
+
+/** The condition `Ready` of a node from which the servers hear nothing. */
+export const silenceOf = (node: Json): Json | undefined => node.status?.conditions?.find(({ type, status }: Json) => type === "Ready" && status === "Unknown");
 
 export const isFinished = (pod: Json) => ["Succeeded", "Failed"].includes(pod.status?.phase);
 

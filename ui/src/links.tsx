@@ -2,8 +2,9 @@
 // this page's origin, and could read the token.
 import { type Json, type Kind, get, hasCode, path, query } from "./api";
 import { type Entrances, ingressEndpoints, serviceEndpoints } from "./endpoints";
-import { usePoll } from "./hooks";
+import { usePoll, useWatch } from "./hooks";
 import { ingressClasses, ingresses, isKind, nodes, services } from "./kinds";
+import { Card, ObjectLink } from "./parts";
 
 /** The number of nodes among which a ready one is searched. */
 const CANDIDATES = 10;
@@ -47,10 +48,30 @@ export function Links({ kind, object, entrances, limit }: { kind: Kind; object: 
           ) : (
             text
           )}{" "}
-          <span class="opacity-60">{note}</span>
+          <span class="opacity-70">{note}</span>
         </div>
       ))}
-      {limit && endpoints.length > limit && <div class="text-sm opacity-60">and {endpoints.length - limit} more</div>}
+      {limit && endpoints.length > limit && <div class="text-sm opacity-70">and {endpoints.length - limit} more</div>}
     </>
+  );
+}
+
+/** A card with the Services that select a workload's pods; nothing if there are none, or the user may not list them. */
+export function WorkloadLinks({ workload: { metadata, spec } }: { workload: Json }) {
+  const { items = [] } = useWatch({ kind: services, namespace: metadata.namespace });
+  const entrances = useEntrances(services);
+  const labels = spec.template.metadata?.labels ?? {};
+  const selects = (selector: [string, unknown][]) => selector.length > 0 && selector.every(([key, value]) => labels[key] === value);
+  const selecting = items.filter((service) => selects(Object.entries(service.spec.selector ?? {})));
+  if (!selecting.length) return null;
+  return (
+    <Card title="Services">
+      {selecting.map((service) => (
+        <div key={service.metadata.uid} class="text-sm">
+          <ObjectLink kind={services} namespace={metadata.namespace} name={service.metadata.name} />
+          <Links kind={services} object={service} entrances={entrances} />
+        </div>
+      ))}
+    </Card>
   );
 }

@@ -3,7 +3,7 @@ import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import type { Json, Kind, Selectors } from "./api";
 import type { Entrances } from "./endpoints";
-import { useClock, useWatch } from "./hooks";
+import { useClock, useViewState, useWatch } from "./hooks";
 import { Kept } from "./kept";
 import { controllerOf, isKind, nodes, objectKey } from "./kinds";
 import { Links, hasLinks, useEntrances } from "./links";
@@ -59,8 +59,8 @@ type TableProps = {
 
 export function ObjectTable({ title, items, error, verdicts, filter = () => true, children, ...row }: TableProps) {
   const { kind, columns } = row;
-  const [words, setWords] = useState("");
-  const [chosenOrder, setOrder] = useState<Order>();
+  const [words, setWords] = useViewState(`search ${kind.kind}`, "");
+  const [chosenOrder, setOrder] = useViewState<Order | undefined>(`order ${kind.kind}`, undefined);
   const [limit, setLimit] = useState(STEP);
   const order = chosenOrder ?? { column: columns[0]?.name, direction: "ascending" };
   const all = items ?? [];
@@ -72,7 +72,7 @@ export function ObjectTable({ title, items, error, verdicts, filter = () => true
     <section class="card card-border bg-base-100 mb-4">
       <div class="flex flex-wrap items-center gap-2 p-3">
         <h2 class="grow text-lg font-semibold">
-          {title ?? kind.kind} {items && <span class="text-sm font-normal opacity-60">{words || rows.length < all.length ? `${rows.length} of ${all.length}` : all.length}</span>}
+          {title ?? kind.kind} {items && <span class="text-sm font-normal opacity-70">{words || rows.length < all.length ? `${rows.length} of ${all.length}` : all.length}</span>}
         </h2>
         {/* A phone shows rows as cards, without the table's head. */}
         {rows.length > 1 && (
@@ -109,7 +109,7 @@ export function ObjectTable({ title, items, error, verdicts, filter = () => true
           </table>
         </div>
       )}
-      {items && rows.length === 0 && <p class="p-4 opacity-60">{all.length ? "Nothing matches the search." : "Nothing here."}</p>}
+      {items && rows.length === 0 && <p class="p-4 opacity-70">{all.length ? "Nothing matches the search." : "Nothing here."}</p>}
       {rows.length > limit && (
         <button type="button" class="btn btn-sm m-3" onClick={() => setLimit(limit + STEP)}>
           Show more ({rows.length - limit} left)

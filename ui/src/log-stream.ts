@@ -8,8 +8,6 @@ import { readHttp, readSocket } from "./stream";
 
 /** The largest number of lines that the page keeps. A download has all. */
 export const MAX_LINES = 5000;
-/** The number of earlier lines that are read from each container. */
-const TAIL_LINES = 1000;
 /** A stream that has lasted this many milliseconds resets the backoff. */
 const HEALTHY_AFTER = 10_000;
 
@@ -36,7 +34,9 @@ export function logSources(pod: Json, previous: boolean): LogSource[] {
     if (!lastState?.terminated && (previous || !(state?.running || state?.terminated))) return [];
     const isRunning = !previous && Boolean(state?.running);
     const id = `${uid}/${container}`;
-    return [{ id, run: `${id}/${restartCount}/${isRunning}`, pod: name, container, url: `${path(pods, namespace, name)}/log`, previous, isRunning }];
+    // A crash replaces the previous log before the next restart is counted.
+    const run = [id, restartCount, isRunning, lastState?.terminated?.containerID, lastState?.terminated?.finishedAt].join("/");
+    return [{ id, run, pod: name, container, url: `${path(pods, namespace, name)}/log`, previous, isRunning }];
   });
 }
 
@@ -50,7 +50,8 @@ export class LogCursor {
   private readonly decoder = new AnsiDecoder();
 
   get parameters(): Json {
-    return this.time ? { sinceTime: `${this.time.slice(0, 19)}Z`, tailLines: MAX_LINES } : { tailLines: TAIL_LINES };
+    // One line more than the page keeps tells it that the log is longer.
+    return { sinceTime: this.time && `${this.time.slice(0, 19)}Z`, tailLines: MAX_LINES + 1 };
   }
 
   /** A handler for the lines of one response. */

@@ -22,6 +22,7 @@ function useLogLines(sources: LogSource[], selection: string) {
   const log = useMemo(
     () => ({
       lines: [] as LogLine[],
+      isCut: false,
       errors: new Map<string, string>(),
       cursors: new Map<string, LogCursor>(),
       streams: new Map<string, AbortController>(),
@@ -33,6 +34,7 @@ function useLogLines(sources: LogSource[], selection: string) {
   useEffect(() => {
     const publish = () => {
       log.timer = 0;
+      log.isCut ||= log.lines.length > MAX_LINES;
       log.lines = log.lines.sort((a, b) => (a.time < b.time ? -1 : Number(a.time > b.time))).slice(-MAX_LINES);
       redraw({});
     };
@@ -61,7 +63,7 @@ function useLogLines(sources: LogSource[], selection: string) {
       followLog(source, cursor, stream.signal, { onLine, onError });
     }
   }, [log, sources.map(({ run }) => run).join()]);
-  return { lines: log.lines, errors: [...log.errors.values()] };
+  return { lines: log.lines, isCut: log.isCut, errors: [...log.errors.values()] };
 }
 
 /** A line never changes, and Preact skips elements that it has drawn before. */
@@ -94,13 +96,13 @@ function LogBox({ lines, prefix, showsTimes, footer }: LogBoxProps) {
         if (!colours.has(line.source.id)) colours.set(line.source.id, COLOURS[colours.size % COLOURS.length]);
         return (
           <div key={line} class="min-h-4" title={line.time}>
-            {showsTimes && <span class="opacity-60">{localTime(line.time)} </span>}
+            {showsTimes && <span class="opacity-70">{localTime(line.time)} </span>}
             <span class={colours.get(line.source.id)}>{prefix(line.source)}</span>
             {spansOf(line)}
           </div>
         );
       })}
-      <span class="opacity-50">{footer}</span>
+      <span class="opacity-70">{footer}</span>
     </pre>
   );
 }
@@ -116,7 +118,7 @@ export function Logs({ target, pods }: { target: ObjectRef; pods: Json[] }) {
   const sources = newestFirst
     .flatMap((each) => logSources(each, previous))
     .filter((source) => (!pod || source.pod === pod) && (!container || source.container === container));
-  const { lines, errors } = useLogLines(sources.slice(0, MAX_SOURCES), `${pod}/${container}/${previous}`);
+  const { lines, isCut, errors } = useLogLines(sources.slice(0, MAX_SOURCES), `${pod}/${container}/${previous}`);
   // A selected pod stays an option after it is deleted.
   const podNames = [...new Set([...pods.map(({ metadata }) => metadata.name), pod])].filter(Boolean).sort();
   const containers = [...new Set([...pods.flatMap(containersOf).map(({ name }) => name), container])].filter(Boolean);
@@ -148,6 +150,7 @@ export function Logs({ target, pods }: { target: ObjectRef; pods: Json[] }) {
       {sources.length > MAX_SOURCES && (
         <Notice type="warning">{`These are the newest ${MAX_SOURCES} of ${sources.length} containers. Select a pod, or download the logs of all.`}</Notice>
       )}
+      {isCut && <p class="mb-2 text-sm">{`These are the last ${MAX_LINES.toLocaleString("en")} lines, and the search covers only them. "Download" has all.`}</p>}
       <Problem error={download.error} />
       <Problem error={errors.join("\n")} />
       <LogBox lines={shown} prefix={prefix} showsTimes={showsTimes} footer={footer} />

@@ -2,7 +2,7 @@
 import type { Json, Kind } from "./api";
 import { age } from "./figures";
 import { useWatch } from "./hooks";
-import { ROLLOUT_KINDS, SITE_LABEL, cronJobs, delegations, jobs, replicaSets, replicationControllers } from "./kinds";
+import { ROLLOUT_KINDS, SITE_LABEL, cronJobs, delegations, jobs, replicaSets, replicationControllers, silenceOf } from "./kinds";
 import { Card, Facts, ObjectLink } from "./parts";
 
 type NodeProblem = { type: string; message: string; since?: string };
@@ -10,14 +10,11 @@ type NodeProblem = { type: string; message: string; since?: string };
 const WORKLOADS: Kind[] = [...ROLLOUT_KINDS, replicaSets, replicationControllers, jobs, cronJobs];
 
 const conditionsOf = (node: Json): Json[] => node.status?.conditions ?? [];
-/** The condition `Ready` of a node from which the servers hear nothing. */
-const silenceOf = (node: Json) => conditionsOf(node).find(({ type, status }) => type === "Ready" && status === "Unknown");
 
-/** The rule of `stands_in` in control/controllers. A downgrade below version 0.6 leaves the annotation on the Node. */
-function canStandIn({ metadata: { name, labels = {}, annotations = {} }, status }: Json): boolean {
+/** The rule of `stands_in` in control/controllers. */
+function canStandIn({ metadata: { name, labels = {}, annotations = {} } }: Json): boolean {
   const isAutonomous = !/^(false|0+[a-z]*)$/.test(annotations["sampan.dev/autonomous"] ?? "false");
-  const isNewEnough = /\+sampan\.(?!0\.[0-5]\b)/.test(status?.nodeInfo?.kubeletVersion ?? "");
-  return Boolean(labels[SITE_LABEL] || isAutonomous) && "sampan.dev/stand-in" in annotations && isNewEnough && name.length <= 63;
+  return Boolean(labels[SITE_LABEL] || isAutonomous) && "sampan.dev/stand-in" in annotations && name.length <= 63;
 }
 
 /** Each condition other than `Ready` names a problem while it is true. */
@@ -51,7 +48,7 @@ export function NodeProblems({ node }: { node: Json }) {
     <Card title="Problems">
       {problems.map(({ type, message, since }) => (
         <div key={type} class="text-sm wrap-anywhere">
-          <span class="badge badge-sm badge-warning">{type}</span> {message} {since && <span class="opacity-60">for {age(since)}</span>}
+          <span class="badge badge-sm badge-warning">{type}</span> {message} {since && <span class="opacity-70">for {age(since)}</span>}
         </div>
       ))}
     </Card>

@@ -1,4 +1,5 @@
 // The view of one object: its actions, and the tabs that the user may open.
+import { useRef } from "preact/hooks";
 import { About } from "./about";
 import { Actions } from "./actions";
 import type { Kind, ObjectRef } from "./api";
@@ -9,7 +10,6 @@ import { ROLLOUT_KINDS, cronJobs, events, isKind, jobs, podSelector, pods, relea
 import { CronJobLogs, Logs, WorkloadLogs } from "./logs";
 import { Loading, Notice, Problem, address } from "./parts";
 import { type Permission, useAllowed } from "./permissions";
-import { containersOf } from "./pod";
 import { ReleasePage } from "./release-page";
 import { Shell } from "./shell";
 
@@ -44,10 +44,13 @@ function TabLink({ target, tab, current }: { target: ObjectRef; tab: Tab; curren
 }
 
 export function ObjectView({ all, tab = "about", ...target }: ObjectRef & { all: Kind[]; tab?: string }) {
-  const { kind, namespace, name } = target;
+  const { kind, name } = target;
   const { items, error } = useWatch(target);
   const object = items?.find(({ metadata }) => metadata.name === name);
   const isRelease = isKind(kind, releases, siteReleases);
+  // A shell that has been opened goes on while the user looks at the pod's other tabs.
+  const podWithShell = useRef<string | undefined>(undefined);
+  if (tab === "shell") podWithShell.current = object?.metadata.uid;
   const logs = () => {
     if (!object) return null;
     if (isKind(kind, pods)) return <Logs target={target} pods={[object]} />;
@@ -58,7 +61,7 @@ export function ObjectView({ all, tab = "about", ...target }: ObjectRef & { all:
     <>
       <div class="mb-2 flex flex-wrap items-center gap-2">
         <h1 class="grow text-lg font-semibold break-all max-sm:w-full">
-          <a class="link link-hover opacity-60" href={address.list(kind)}>
+          <a class="link link-hover opacity-70" href={address.list(kind)}>
             {kind.kind}
           </a>{" "}
           {name}
@@ -74,9 +77,9 @@ export function ObjectView({ all, tab = "about", ...target }: ObjectRef & { all:
       {items && !object && <Notice type="warning">{`${kind.kind} ${name} does not exist.`}</Notice>}
       {object && tab === "about" && (isRelease ? <ReleasePage target={target} object={object} /> : <About target={target} object={object} all={all} />)}
       {tab === "logs" && logs()}
-      {object && tab === "shell" && <Shell namespace={namespace} name={name} containers={containersOf(object).map(({ name }) => name)} />}
+      {object && object.metadata.uid === podWithShell.current && <Shell key={object.metadata.uid} pod={object} isShown={tab === "shell"} />}
       {tab === "events" && <Events {...target} />}
-      {object && <Editor target={target} isShown={tab === "yaml"} />}
+      <Editor target={target} version={object?.metadata.resourceVersion} isShown={tab === "yaml"} />
     </>
   );
 }

@@ -96,7 +96,7 @@ function Nodes({ running }: { running: Json[] }) {
                 {used && <Bar used={used.memory} of={amount(memory)} text={`Memory ${bytes(used.memory)} of ${bytes(amount(memory))}`} />}
                 <Bar used={count} of={amount(maxPods)} text={`${count} of ${maxPods} pods`} />
                 {traffic?.has(name) && (
-                  <div class="text-sm opacity-60">
+                  <div class="text-sm opacity-70">
                     {isMetered(node) ? "Metered link" : "Link"}: {traffic.get(name)}
                   </div>
                 )}

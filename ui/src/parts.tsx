@@ -104,7 +104,7 @@ export function Facts({ facts }: { facts: Fact[] }) {
     <dl class="grid grid-cols-[6.5rem_1fr] gap-x-3 gap-y-1 text-sm">
       {lines.map(({ title, values }) =>
         values.map((value, at) => [
-          at === 0 && <dt class="wrap-anywhere opacity-60">{title}</dt>,
+          at === 0 && <dt class="wrap-anywhere opacity-70">{title}</dt>,
           <dd class="col-start-2 min-w-0 wrap-anywhere">{value}</dd>,
         ]),
       )}

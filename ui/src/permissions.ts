@@ -44,8 +44,11 @@ async function loadRules(namespace: string, signal: AbortSignal): Promise<Json[]
   }
 }
 
-/** A test of whether the user may list a kind in a namespace; nothing until the rules have been loaded once. */
-export function useMayList(namespace: string): ((kind: Kind) => boolean) | undefined {
+/** What the menu offers. */
+export type Rights = { mayList: (kind: Kind) => boolean; mayApply: boolean };
+
+/** The user's rights in a namespace; nothing until the rules have been loaded once. */
+export function useRights(namespace: string): Rights | undefined {
   const key = namespace || "default";
   const { value } = usePoll({ key, load: async (signal) => ({ rules: await loadRules(key, signal) }), interval: () => Infinity });
   // The view must not go while the rules of another namespace are being loaded.
@@ -54,5 +57,8 @@ export function useMayList(namespace: string): ((kind: Kind) => boolean) | undef
   if (!last.current) return undefined;
   const { rules } = last.current;
   const has = (values: string[] | undefined, wanted: string) => values?.includes(wanted) || values?.includes("*");
-  return ({ group, plural }) => rules?.some(({ verbs, apiGroups, resources }) => has(verbs, "list") && has(apiGroups, group) && has(resources, plural)) ?? true;
+  const lists = ({ group, plural }: Kind, { verbs, apiGroups, resources }: Json) => has(verbs, "list") && has(apiGroups, group) && has(resources, plural);
+  // The right to scale, which names only a subresource, applies no manifest.
+  const applies = ({ verbs, resources = [] }: Json) => has(verbs, "patch") && resources.some((resource: string) => !resource.includes("/"));
+  return { mayList: (kind) => rules?.some((rule) => lists(kind, rule)) ?? true, mayApply: rules?.some(applies) ?? true };
 }

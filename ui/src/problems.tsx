@@ -22,7 +22,7 @@ export function Problems({ all, namespace, trigger }: { all: Kind[]; namespace: 
       {items.slice(0, LIMIT).map((problem, position) => (
         <Entry key={position} all={all} problem={problem} />
       ))}
-      {items.length > LIMIT && <div class="text-sm opacity-60">and {items.length - LIMIT} more</div>}
+      {items.length > LIMIT && <div class="text-sm opacity-70">and {items.length - LIMIT} more</div>}
     </Card>
   );
 }
@@ -53,7 +53,7 @@ function Entry({ all, problem }: { all: Kind[]; problem: Json }) {
         <span class={`badge badge-sm ${BADGES[severity] ?? ""}`} title={severity}>
           {reason}
         </span>
-        <span class="text-sm opacity-60">{place.filter(Boolean).join(", ")}</span>
+        <span class="text-sm opacity-70">{place.filter(Boolean).join(", ")}</span>
       </div>
       <div class="text-sm wrap-anywhere">{message}</div>
       <div class="text-sm wrap-anywhere opacity-70">{cure}</div>

@@ -1,16 +1,19 @@
 // The list of Releases, and the page of one. A user who may read only Releases and SiteReleases sees no error here.
+import { AnsiDecoder } from "./ansi";
 import type { Json, ObjectRef } from "./api";
 import { Events } from "./events";
 import { age } from "./figures";
-import { useClock, useWatch } from "./hooks";
+import { useClock, useEvent, useWatch } from "./hooks";
 import { events, releases, siteReleases } from "./kinds";
 import { ObjectTable } from "./list";
 import { Card, type Fact, Facts } from "./parts";
 import { useAllowed } from "./permissions";
 import { Readiness, useVerdicts } from "./readiness";
 import { KeptByRollbacks, RollBack } from "./release-rollback";
+import { ownMessage } from "./releases";
 import { Rollout } from "./rollout";
 import type { ListColumn } from "./table";
+import { FIRST_RELEASE, UPLOAD_CHANGED, uploadOf } from "./upload";
 import { UploadCard } from "./upload-card";
 
 const STATUS_COLUMNS: ListColumn[] = [
@@ -34,7 +37,15 @@ function ReleaseTable({ source, first, items, error, title }: TableProps) {
 export function ReleaseList() {
   const source = { kind: releases, namespace: "" };
   const { items, error } = useWatch(source);
-  return <ReleaseTable source={source} first={{ name: "Name", text: ({ metadata }) => metadata.name }} items={items} error={error} />;
+  // The Release that a first upload creates is in the list before the response has come.
+  const isFirst = items?.length === 0 || uploadOf(FIRST_RELEASE);
+  useEvent(UPLOAD_CHANGED);
+  return (
+    <>
+      <ReleaseTable source={source} first={{ name: "Name", text: ({ metadata }) => metadata.name }} items={items} error={error} />
+      {isFirst && <UploadCard release={FIRST_RELEASE} />}
+    </>
+  );
 }
 
 /** The SiteReleases of a Release, which have its name; nothing if the user may not list them. */
@@ -60,7 +71,19 @@ function releaseFacts({ spec = {}, status = {} }: Json): Fact[] {
   ];
 }
 
-function Failures({ status: { rejected = [], failed = [] } }: { status: Json }) {
+/** The last lines of a container with which an update has failed. Its pod is gone. */
+function FailureLog({ log: { name, lines } }: { log: Json }) {
+  const decoder = new AnsiDecoder();
+  const plain = (line: string) => decoder.decode(line).map(({ text }) => text).join("");
+  return (
+    <>
+      <div class="mt-1 opacity-70">The last lines of {name}:</div>
+      <pre class="bg-base-200 rounded-box p-2 text-xs whitespace-pre-wrap">{lines.map(plain).join("\n") || "(none)"}</pre>
+    </>
+  );
+}
+
+function Failures({ status: { rejected = [], failed = [], failureLogs } }: { status: Json }) {
   const failures: Json[] = [
     ...rejected.map((failure: Json) => ({ ...failure, verb: "was rejected" })),
     ...failed.map((failure: Json) => ({ ...failure, verb: "failed" })),
@@ -68,10 +91,11 @@ function Failures({ status: { rejected = [], failed = [] } }: { status: Json }) 
   if (!failures.length) return null;
   return (
     <Card title="Failures">
-      {failures.map(({ version, verb, time, message }) => (
+      {failures.map(({ version, digest, verb, time, message }) => (
         <div class="text-sm wrap-anywhere">
-          <b>{`Version ${version} ${verb}`}</b> <span class="opacity-60">{new Date(time).toLocaleString()}</span>
+          <b>{`Version ${version} ${verb}`}</b> <span class="opacity-70">{new Date(time).toLocaleString()}</span>
           <div>{message}</div>
+          {verb === "failed" && digest === failureLogs?.digest && failureLogs.containers?.map((log: Json) => <FailureLog log={log} />)}
         </div>
       ))}
     </Card>
@@ -89,7 +113,7 @@ export function ReleasePage({ target, object }: { target: ObjectRef; object: Jso
     <>
       <Card title={[target.kind.kind, <Readiness verdict={verdict} text={status.phase ?? "Pending"} />]}>
         {object.metadata.deletionTimestamp && <div class="text-warning text-sm">It is being deleted.</div>}
-        <div class="text-sm wrap-anywhere">{status.message}</div>
+        <div class="text-sm wrap-anywhere">{ownMessage(status)}</div>
         <Facts facts={[...releaseFacts(object), ["Kept objects", kept]]} />
         <Rollout status={status} />
         <RollBack target={target} object={object} />

@@ -5,8 +5,13 @@ import { Card, address } from "./parts";
 import { Readiness, useVerdicts } from "./readiness";
 import { Rollout } from "./rollout";
 
-/** The number of failures that are shown for a release. */
+/** The number of failures that are shown for a release, until an update succeeds. */
 const FAILURES = 3;
+
+/** The status's message, unless it only repeats the latest failure, which is shown by itself. */
+export function ownMessage({ message = "", failed = [], lastUpdateFailed, phase }: Json): string {
+  return phase === "RolledBack" && lastUpdateFailed && failed[0] && message.endsWith(failed[0].message) ? "" : message;
+}
 
 /** A card for the overview; nothing if there are no releases, or the user may not list them. */
 export function Releases({ items }: { items?: Json[] }) {
@@ -29,9 +34,9 @@ export function Releases({ items }: { items?: Json[] }) {
             )}
             {status.next && <span>next {status.next.version}</span>}
           </div>
-          <div class="opacity-80">{status.message}</div>
+          <div class="opacity-80">{ownMessage(status)}</div>
           <Rollout status={status} />
-          {(status.failed ?? []).slice(0, FAILURES).map((failure: Json) => (
+          {(status.lastUpdateFailed ? (status.failed ?? []) : []).slice(0, FAILURES).map((failure: Json) => (
             <div key={failure.time} class="text-error">
               {failure.version} failed on {new Date(failure.time).toLocaleString()}: {failure.message}
             </div>

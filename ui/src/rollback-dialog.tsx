@@ -5,7 +5,6 @@ import { Confirm } from "./dialog";
 import { DiffView } from "./diff-view";
 import { age } from "./figures";
 import { usePoll } from "./hooks";
-import { withoutStatus } from "./manifest";
 import { Loading, Problem } from "./parts";
 import { type History, loadHistory, previewRollback, rollBack } from "./rollback";
 
@@ -24,7 +23,7 @@ export function RollbackDialog({ target, onDone, onClose }: { target: ObjectRef;
     load: async () => history && revision && previewRollback(target, history, revision),
     interval: () => Infinity,
   });
-  const [before, after] = [preview.value?.before, preview.value?.after].map((text) => withoutStatus(text ?? ""));
+  const { before = "", after = "" } = preview.value ?? {};
   const action = async () => {
     if (!history || !revision) return;
     await rollBack(target, history, revision);

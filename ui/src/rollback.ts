@@ -1,7 +1,7 @@
 // Rolls a workload back to an earlier revision, with the patches of `kubectl rollout undo`.
 import { type Json, type Kind, MANAGER, type ObjectRef, get, list, objectPath, path, query, send } from "./api";
 import { controllerOf, controllerRevisions, deployments, isKind, podSelector, replicaSets } from "./kinds";
-import { YAML, loadYaml, parseStored } from "./manifest";
+import { loadStored, readStored, toYaml, withoutStatus } from "./manifest";
 import { retryOnConflict } from "./retry";
 
 const REVISION = "deployment.kubernetes.io/revision";
@@ -63,15 +63,16 @@ function sendPatch(target: ObjectRef, { workload }: History, revision: Revision,
       throw new Error(`${target.kind.kind} ${target.name} has changed meanwhile. Open this dialog again to see its present revisions.`);
     }
     const url = objectPath(target) + query({ ...MANAGER, ...parameters });
-    return send(url, { method: "PATCH", accept: YAML, ...rollbackPatch(target.kind, current, revision) });
+    return send(url, { method: "PATCH", ...rollbackPatch(target.kind, current, revision) });
   });
 }
 
 /** The workload as it is, and as a dry run of the rollback leaves it. */
 export async function previewRollback(target: ObjectRef, history: History, revision: Revision): Promise<{ before: string; after: string }> {
-  const before = await loadYaml(objectPath(target));
-  const after = await sendPatch(target, history, revision, { dryRun: "All" });
-  return { before: before.text, after: parseStored(await after.text()).text };
+  const stored = await loadStored(objectPath(target));
+  const result = await readStored(await sendPatch(target, history, revision, { dryRun: "All" }));
+  const [before, after] = [stored, result].map(({ object }) => toYaml(withoutStatus(object)));
+  return { before, after };
 }
 
 export const rollBack = (target: ObjectRef, history: History, revision: Revision) => sendPatch(target, history, revision, {});

@@ -2,9 +2,10 @@
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { openSocket, path } from "./api";
+import { type Json, openSocket, path } from "./api";
 import { pods } from "./kinds";
 import { Problem, Select } from "./parts";
+import { containerStatus, containersOf } from "./pod";
 
 const INPUT = 0;
 const OUTPUT = 1;
@@ -24,7 +25,16 @@ function allowStyles() {
 }
 allowStyles();
 
-export function Shell({ namespace, name, containers }: { namespace: string; name: string; containers: string[] }) {
+/** Why a container has no shell; nothing while it runs. */
+function absence(pod: Json, container: string): string | undefined {
+  const { running, waiting, terminated } = containerStatus(pod, container)?.state ?? {};
+  const reason = (waiting ?? terminated)?.reason ?? "not started";
+  return running ? undefined : `A shell needs a running container, and ${container} does not run (${reason}). Its logs and events may say why.`;
+}
+
+export function Shell({ pod, isShown }: { pod: Json; isShown: boolean }) {
+  const { namespace, name } = pod.metadata;
+  const containers: string[] = containersOf(pod).map(({ name }) => name);
   const [container, setContainer] = useState(containers[0]);
   const [run, setRun] = useState(0);
   const [ended, setEnded] = useState("");
@@ -53,7 +63,8 @@ export function Shell({ namespace, name, containers }: { namespace: string; name
     socket.onopen = size;
     terminal.onData((text) => write(INPUT, text));
     terminal.onResize(size);
-    const watcher = new ResizeObserver(() => fit.fit());
+    // A hidden terminal has no width, and keeps its size.
+    const watcher = new ResizeObserver(([{ contentRect }]) => contentRect.width && fit.fit());
     watcher.observe(box.current!);
     socket.onmessage = ({ data }) => {
       const bytes = new Uint8Array(data);
@@ -64,7 +75,7 @@ export function Shell({ namespace, name, containers }: { namespace: string; name
         setEnded(status.status === "Success" ? "The shell has ended." : status.message);
       }
     };
-    socket.onclose = () => setEnded((reason) => reason || "There is no connection to the container; perhaps you may not run commands in it.");
+    socket.onclose = () => setEnded((reason) => reason || "There is no connection to the container. The server or the pod's node may be offline.");
     return () => {
       watcher.disconnect();
       socket.onclose = null;
@@ -72,21 +83,24 @@ export function Shell({ namespace, name, containers }: { namespace: string; name
       terminal.dispose();
     };
   }, [namespace, name, container, run]);
+  useEffect(() => {
+    if (isShown) box.current?.querySelector("textarea")?.focus();
+  }, [isShown]);
 
   return (
-    <>
+    <div hidden={!isShown}>
       <div class="mb-2">
         {containers.length > 1 && <Select label="Container" options={containers} value={container} onSelect={setContainer} />}
       </div>
       <div ref={box} class="rounded-box h-[60dvh] overflow-hidden bg-black p-2" data-shell />
       {ended && (
         <div class="mt-2 flex items-center gap-2">
-          <Problem error={ended} />
+          <Problem error={absence(pod, container) ?? ended} />
           <button type="button" class="btn btn-sm" onClick={() => setRun(run + 1)}>
             Another one
           </button>
         </div>
       )}
-    </>
+    </div>
   );
 }

@@ -7,7 +7,7 @@ import { releases } from "./kinds";
 import { Button, Card, Checkbox, Notice, Problem } from "./parts";
 import { useAllowed } from "./permissions";
 import { type Progress, progressOf } from "./release-progress";
-import { type Accepted, type Sending, UPLOAD_CHANGED, startUpload, uploadOf } from "./upload";
+import { type Accepted, FIRST_RELEASE, type Sending, UPLOAD_CHANGED, startUpload, uploadOf } from "./upload";
 
 /** The milliseconds for which a status that says the same as before the upload is taken to be older than the upload. */
 const INTAKE_TIME = 30_000;
@@ -32,7 +32,7 @@ export function UploadCard({ release }: { release: Json }) {
     setForce(false);
   };
   return (
-    <Card title="Update">
+    <Card title={release === FIRST_RELEASE ? "Install an application" : "Update"}>
       <div class="flex flex-wrap gap-2">
         <input
           type="file"
@@ -45,7 +45,7 @@ export function UploadCard({ release }: { release: Json }) {
           Upload and install
         </button>
       </div>
-      {mayOverride && !isSending && (
+      {mayOverride && !isSending && release !== FIRST_RELEASE && (
         <div class="flex flex-wrap gap-x-6 gap-y-2">
           <Checkbox checked={allowDowngrade} onChange={setAllowDowngrade}>
             Allow a version that is not newer
@@ -91,17 +91,16 @@ function Installation({ name, upload }: { name: string; upload: Accepted }) {
   const [steps, setSteps] = useState<string[]>([]);
   useEffect(() => {
     if (state !== "Pending" || message === WAITING.message) return;
-    // A step keeps its latest message.
-    const phaseOf = (step = "") => step.split(":")[0];
-    setSteps((earlier) => [...(phaseOf(earlier.at(-1)) === phaseOf(message) ? earlier.slice(0, -1) : earlier), message]);
+    const phase = message.split(":")[0];
+    setSteps((earlier) => (earlier.at(-1) === phase ? earlier : [...earlier, phase]));
   }, [state, message]);
   const subject = upload.version ? `Version ${upload.version}` : "The bundle";
   return (
     <div class="text-sm wrap-anywhere" data-installation>
       <ol class="list-inside list-decimal">
         <li>{subject} was accepted.</li>
-        {steps.map((step) => (
-          <li>{step}</li>
+        {steps.map((step, at) => (
+          <li>{at === steps.length - 1 && state === "Pending" && message.startsWith(step) ? message : step}</li>
         ))}
       </ol>
       {state === "Pending" && (

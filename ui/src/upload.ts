@@ -1,11 +1,15 @@
 // Sends a bundle to its Release. The browser streams the file from the disk: the page never reads it. An upload belongs
 // to the page and not to a view, so it goes on while the user looks at something else.
-import { ApiError, type Json, errorOf, hasCode, query, session } from "./api";
+import { ApiError, type Json, errorOf, get, hasCode, path, query, session } from "./api";
 import { bytes } from "./figures";
+import { releases } from "./kinds";
+import { address } from "./parts";
 
 /** The size of a file's beginning, which a server receives whole even if it refuses the request without reading it. */
 const HEAD_SIZE = 32 * 1024;
 export const UPLOAD_CHANGED = "sampan-upload-changed";
+/** Stands for the Release that a bundle creates in a cluster that has none. */
+export const FIRST_RELEASE = { metadata: { name: "-", uid: "first" } };
 
 export type UploadOptions = { allowDowngrade: boolean; force: boolean };
 
@@ -80,6 +84,17 @@ async function sendFile(url: string, file: File, signal: AbortSignal, onProgress
   }
 }
 
+/** Hands an upload to the Release that it has created, and shows that. */
+async function openFirst(name: string, accepted: Accepted) {
+  const { metadata } = await get(path(releases, "", name)).catch((error) => {
+    throw new Error(`The bundle was accepted, and the Release ${name} shows its progress. ${error.message}`);
+  });
+  uploads.delete(FIRST_RELEASE.metadata.uid);
+  publish(metadata.uid, accepted);
+  // Other views may hold an edit.
+  if (["", "#/", address.list(releases)].includes(location.hash)) location.hash = address.object(releases, "", name);
+}
+
 /** Uploads a bundle; `uploadOf` tells how that goes. */
 export async function startUpload({ metadata: { name, uid }, status = {} }: Json, file: File, options: UploadOptions) {
   const abort = new AbortController();
@@ -93,8 +108,10 @@ export async function startUpload({ metadata: { name, uid }, status = {} }: Json
   sessionStorage.removeItem(storageKey(uid));
   report(0);
   try {
-    const { version, digest } = await sendFile(`/apis/sampan.dev/v1/releases/${encodeURIComponent(name)}/bundle${query(options)}`, file, abort.signal, report);
-    publish(uid, { type: "accepted", version, digest, before: status, acceptedAt: Date.now() });
+    const response = await sendFile(`${path(releases, "", name)}/bundle${query(options)}`, file, abort.signal, report);
+    const accepted: Accepted = { type: "accepted", version: response.version, digest: response.digest, before: status, acceptedAt: Date.now() };
+    if (uid === FIRST_RELEASE.metadata.uid) await openFirst(response.name, accepted);
+    else publish(uid, accepted);
   } catch (error) {
     const cancelled = isSent ? "The upload was cancelled after the whole file had been sent, so the server may still install it." : "The upload was cancelled.";
     publish(uid, { type: "ended", message: abort.signal.aborted ? cancelled : (error as Error).message });

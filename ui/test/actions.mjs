@@ -52,6 +52,35 @@ export async function rollouts({ dialog, step, screenshot, sees, show, button, c
 }
 
 /** @param {import("./session.mjs").Session} session */
+export async function scaling({ page, step, sees, show, button, confirm, api, path }) {
+  const url = path("deployments/scaled", "apps");
+  const spec = async () => (await api("GET", url)).spec;
+  await step("quick-clicks", async () => {
+    await api("POST", path("deployments", "apps"), workload("scaled", "sleep 1000", { replicas: 0, paused: true }));
+    await show("deployments.v1.apps", "scaled");
+    await button("One replica more").click({ clickCount: 5 });
+    await button("One replica fewer").click();
+    await eventually(async () => assert.equal((await spec()).replicas, 4));
+  });
+  await step("resume", async () => {
+    await sees("Paused: changes");
+    await button("Resume").click();
+    await button("Resume").waitFor({ state: "detached" });
+    assert.deepEqual([(await spec()).paused, (await spec()).replicas], [undefined, 4]);
+  });
+  await step("success-after-error", async () => {
+    await page.route("**/scale?*", (route) => route.fulfill({ status: 500, json: { message: "the disk is on fire" } }), { times: 1 });
+    await button("One replica more").click();
+    await sees("the disk is on fire");
+    await button("Restart").click();
+    await confirm("Restart");
+    await sees("The restart was requested.");
+    assert.equal(await page.getByText("the disk is on fire").count(), 0);
+  });
+  await api("DELETE", url);
+}
+
+/** @param {import("./session.mjs").Session} session */
 export async function cronJobs({ page, step, sees, show, tab, button, confirm, api, path }) {
   await step("cronjob", async () => {
     const jobTemplate = { spec: { template: podTemplate("report", "echo the report is done", { restartPolicy: "Never" }) } };
@@ -75,7 +104,7 @@ export async function cronJobs({ page, step, sees, show, tab, button, confirm, a
 }
 
 /** @param {import("./session.mjs").Session} session */
-export async function drain({ page, dialog, step, sees, show, button, confirm, api, path, namespace }) {
+export async function drain({ page, dialog, step, sees, open, show, button, confirm, api, path, namespace }) {
   const [{ metadata: { name: node } }] = (await api("GET", "/api/v1/nodes")).items;
   const isCordoned = async () => Boolean((await api("GET", `/api/v1/nodes/${node}`)).spec.unschedulable);
   /** @param {string} state @param {string} name */
@@ -95,8 +124,12 @@ export async function drain({ page, dialog, step, sees, show, button, confirm, a
     await button("Cordon").click();
     await sees("Cordoned: no new pods");
     assert(await isCordoned());
+    // The second half of a double click comes when the button already says "Cordon".
     await button("Uncordon").click();
-    await sees("Accepts new pods");
+    await button("Cordon").waitFor();
+    await button("Cordon").click({ force: true, clickCount: 2 });
+    await button("Cordon").click({ trial: true });
+    assert(!(await isCordoned()));
   });
   await step("drain-blocked", async () => {
     await button("Drain").click();
@@ -134,6 +167,9 @@ export async function drain({ page, dialog, step, sees, show, button, confirm, a
   });
   await step("uncordon", async () => {
     await confirm("Close");
+    await open("Overview");
+    await sees(`kubectl uncordon ${node}`);
+    await page.goBack();
     await button("Uncordon").click();
     await sees("Accepts new pods");
     // The next session needs the example again.

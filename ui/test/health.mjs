@@ -26,7 +26,7 @@ export async function claims({ page, step, sees, show, link, api, path }) {
 }
 
 /** @param {import("./session.mjs").Session} session */
-export async function nodes({ page, step, sees, open, show, link, api, path, namespace: name }) {
+export async function nodes({ page, step, sees, open, show, link, button, confirm, api, path, namespace: name }) {
   const node = `/api/v1/nodes/${name}`;
   const healthy = { type: "MemoryPressure", status: "False", message: "enough memory" };
   const damaged = { type: "DataDamaged", status: "True", message: "the file <b>state</b> is damaged" };
@@ -51,6 +51,11 @@ export async function nodes({ page, step, sees, open, show, link, api, path, nam
     await sees("it is standing in for its server");
     await problems.getByText(damaged.message).waitFor();
     assert.equal(await problems.getByText(healthy.type).count(), 0);
+  });
+  await step("drain-offline", async () => {
+    await button("Drain").click();
+    await sees(`Node ${name} is offline.`);
+    await confirm("Cancel");
   });
   await step("node-badges", async () => {
     await open("Overview");

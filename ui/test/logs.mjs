@@ -38,6 +38,31 @@ export async function logs({ page, cluster: { relay }, step, sees, show, button,
     assert(Math.abs(Date.now() - printed) < 300_000, "the time is local, and that of the line");
     await api("DELETE", path("pods/painter"));
   });
+  await step("long-log", async () => {
+    await api("POST", path("pods"), { metadata: { name: "counter" }, spec: podTemplate("counter", "seq 6000", { restartPolicy: "Never" }).spec });
+    await show("pods.v1.", "counter", "logs");
+    await sees("These are the last 5,000 lines");
+    await eventually(async () => assert.deepEqual(await lines().then((all) => [all.length, all[0], all.at(-1)]), [5000, "1001", "6000"]));
+    await api("DELETE", path("pods/counter"));
+  });
+  await step("newest-crash", async () => {
+    const { spec } = podTemplate("crasher", "echo x >>/runs/count; echo run $(wc -l </runs/count); sleep 3; exit 1", { volumes: [{ name: "runs", emptyDir: {} }] });
+    Object.assign(spec.containers[0], { volumeMounts: [{ name: "runs", mountPath: "/runs" }] });
+    await api("POST", path("pods"), { metadata: { name: "crasher" }, spec });
+    await show("pods.v1.", "crasher", "logs");
+    await page.getByLabel("Before the last restart").check();
+    // The pause before the fourth run is long enough to see the third crash.
+    await eventually(async () => {
+      const [{ restartCount, state }] = (await api("GET", path("pods/crasher"))).status.containerStatuses;
+      assert(restartCount >= 2 && state.waiting);
+      assert.equal((await lines()).at(-1), `run ${restartCount + 1}`);
+    });
+  });
+  await step("shell-in-crashed-pod", async () => {
+    await page.getByRole("tab", { name: "Shell" }).click();
+    await sees("main does not run");
+    await api("DELETE", path("pods/crasher"));
+  });
   await step("workload-logs", async () => {
     const script = 'i=0; while true; do echo "<b>tick</b> $i"; i=$((i+1)); sleep 1; done';
     await api("POST", path("deployments", "apps"), workload("ticker", script, { replicas: REPLICAS - 1 }));

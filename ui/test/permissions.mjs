@@ -41,14 +41,15 @@ export async function permissions({ browser, cluster, screen, api, path, namespa
     await button("One replica more").waitFor();
     await page.getByRole("row", { name: /viewed-/ }).waitFor();
     await offers(["−", "+"], ["About", "YAML"]);
+    assert.deepEqual(await page.locator("nav a").allTextContents(), ["Overview", "Pod", "Deployment"]);
   });
   await step("viewer-pod", async () => {
     await page.getByRole("link", { name: /^viewed-/ }).click();
     await sees("sampan/toolbox");
     await offers([], ["About", "YAML"]);
     await tab("YAML").click();
-    await button("Load again").waitFor();
-    await offers(["Load again"], ["About", "YAML"]);
+    await page.getByLabel("YAML").waitFor();
+    await offers([], ["About", "YAML"]);
     assert(!(await page.getByLabel("YAML").isEditable()));
   });
   await step("viewer-without-watch", async () => {
@@ -61,6 +62,14 @@ export async function permissions({ browser, cluster, screen, api, path, namespa
     await button("One replica fewer").click();
     await confirm("Scale to 0");
     await eventually(async () => assert.equal((await api("GET", path("deployments/viewed", "apps"))).spec.replicas, 0));
+  });
+  await step("token-ends", async () => {
+    await api("DELETE", path("serviceaccounts/viewer"));
+    await eventually(async () => {
+      await page.reload();
+      await page.getByText("The token is wrong, or has expired").waitFor({ timeout: 5000 });
+    });
+    await button("Sign in").waitFor();
   });
   await context.close();
 }

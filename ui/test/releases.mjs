@@ -22,10 +22,16 @@ function makeBundles(name) {
   const run = (/** @type {string[]} */ ...words) => execFileSync(binary, ["bundle", ...words], { stdio: "pipe", encoding: "utf8" });
   for (const key of ["vendor.pem", "stranger.pem"]) run("key", at(key));
   /** @param {string} version @param {string} script */
-  const make = (version, script, key = "vendor.pem", flags = ["--name", name, "--namespace", name]) => {
+  const make = (version, script, key = "vendor.pem", flags = ["--name", name, "--namespace", name], hasClaim = false) => {
     // The random bytes make an upload long enough to be interrupted.
     const ballast = { apiVersion: "v1", kind: "ConfigMap", metadata: { name: "ballast" }, data: { random: randomBytes(150_000).toString("base64") } };
-    const objects = [{ apiVersion: "apps/v1", kind: "Deployment", ...workload("shop", script) }, ballast];
+    const shop = { apiVersion: "apps/v1", kind: "Deployment", ...workload("shop", script) };
+    const claim = { apiVersion: "v1", kind: "PersistentVolumeClaim", metadata: { name: "orders" }, spec: { accessModes: ["ReadWriteOnce"], resources: { requests: { storage: "1Mi" } } } };
+    if (hasClaim) {
+      Object.assign(shop.spec.template.spec, { volumes: [{ name: "orders", persistentVolumeClaim: { claimName: "orders" } }] });
+      Object.assign(shop.spec.template.spec.containers[0], { volumeMounts: [{ name: "orders", mountPath: "/orders" }] });
+    }
+    const objects = [shop, hasClaim ? claim : ballast];
     writeFileSync(at("shop.json"), JSON.stringify({ apiVersion: "v1", kind: "List", items: objects }));
     run("make", at(`${version}.bundle`), at("shop.json"), ...flags, "--version", version, "--key", at(key));
     return at(`${version}.bundle`);
@@ -36,10 +42,12 @@ function makeBundles(name) {
   return {
     publicKey: readFileSync(at("vendor.pem.pub"), "utf8"),
     first: make("1.0.0", "sleep 1000"),
-    broken: make("2.0.0", "exit 1"),
+    broken: make("2.0.0", "echo the till is missing; exit 1"),
     mended: make("3.0.0", "sleep 3000"),
     forged: make("4.0.0", "sleep 4000", "stranger.pem"),
     fleet: make("5.0.0", "sleep 5000", "vendor.pem", ["--name", `${name}-fleet`]),
+    factory: make("0.1.0", "sleep 100", "vendor.pem", ["--name", `${name}-factory`, "--namespace", name]),
+    withClaim: ["6.0.0", "7.0.0"].map((version) => make(version, `echo ${version} >/orders/version; sleep 6000`, "vendor.pem", ["--name", `${name}-data`, "--namespace", name], true)),
     film: at("film.bundle"),
   };
 }
@@ -59,11 +67,11 @@ async function signInCustomer({ browser, cluster, screen, api, path, namespace }
   const { status } = await api("POST", path("serviceaccounts/customer/token"), { spec: {} });
   const customer = await openSession(browser, cluster, screen);
   await customer.step("customer-lands-on-releases", async () => {
-    const { page, link, button } = customer;
+    const { page, button } = customer;
     await page.goto(cluster.relay.url.href);
     await page.getByLabel("Token").fill(status.token);
     await button("Sign in").click();
-    await link(namespace).waitFor();
+    await customer.sees("Install an application");
     assert.deepEqual(await page.locator("nav a").allTextContents(), ["Release", "SiteRelease"]);
     assert.equal(await page.getByRole("alert").or(page.getByRole("status")).count(), 0);
   });
@@ -74,6 +82,29 @@ async function signInCustomer({ browser, cluster, screen, api, path, namespace }
 async function upload({ page, button }, file) {
   await page.getByLabel("Bundle").setInputFiles(file);
   await button("Upload and install").click();
+}
+
+/** A cluster without a Release takes a bundle that the server's key has signed. @param {Session} admin @param {Session} user @param {ReturnType<typeof makeBundles>} bundles */
+async function firstUpload({ api, path, namespace }, user, bundles) {
+  const { SERVER_KEY } = process.env;
+  assert(SERVER_KEY, "SERVER_KEY must name the file that the server sees as /etc/sampan/bundle.pub");
+  const name = `${namespace}-factory`;
+  await user.step("first-upload", async () => {
+    await user.open("Release");
+    await upload(user, bundles.factory);
+    await user.sees("the server has no key");
+    writeFileSync(SERVER_KEY, bundles.publicKey);
+    await upload(user, bundles.forged);
+    await user.page.getByRole("alert").getByText(/sign/).waitFor();
+    await upload(user, bundles.factory);
+    await user.page.getByRole("heading", { name: `Release ${name}` }).waitFor();
+    await user.sees("Version 0.1.0 runs and is ready.");
+  });
+  rmSync(SERVER_KEY);
+  await api("DELETE", `${RELEASES}/${name}`);
+  await eventually(async () => assert.deepEqual((await api("GET", RELEASES)).items, []));
+  await api("DELETE", path("deployments/shop", "apps"));
+  await api("DELETE", path("configmaps/ballast"));
 }
 
 /** Uploads that the server refuses, or that do not reach it whole. @param {Session} user @param {ReturnType<typeof makeBundles>} bundles */
@@ -100,7 +131,7 @@ async function refusals(user, bundles) {
     await upload(user, bundles.first);
     await isUnderWay();
     await tab("YAML").click();
-    await button("Load again").waitFor();
+    await page.getByLabel("YAML").waitFor();
     await tab("About").click();
     await isUnderWay();
     await screenshot("upload-sending");
@@ -126,8 +157,9 @@ export async function releases(admin) {
   const status = async () => (await api("GET", `${RELEASES}/${name}`)).status;
   await api("POST", path("secrets"), { metadata: { name: "vendor" }, stringData: { "vendor.pub": bundles.publicKey } });
   const spec = { verify: { secretRef: { name: "vendor", namespace: name } }, readyTimeout: "30s", minReady: "5s" };
-  await api("POST", RELEASES, { metadata: { name }, spec });
   const user = admin.cluster.server.protocol === "https:" ? await signInCustomer(admin) : admin;
+  await firstUpload(admin, user, bundles);
+  await api("POST", RELEASES, { metadata: { name }, spec });
   const { page, step, screenshot, sees } = user;
   const installation = page.locator("[data-installation]");
   /** @param {Session} session @param {string} version */
@@ -158,6 +190,8 @@ export async function releases(admin) {
     await installation.getByRole("alert").getByText(/Version 2\.0\.0 has failed: .*shop/).waitFor({ timeout: 180_000 });
     assert.equal((await status()).phase, "RolledBack");
     await page.locator("section", { hasText: "Failures" }).getByText("Version 2.0.0 failed").waitFor();
+    await page.locator("pre", { hasText: "the till is missing" }).waitFor();
+    assert.equal(await page.locator("section", { hasNotText: "Events" }).getByText("exited with code 1").count(), 2);
   });
   await step("upload-again", async () => {
     await upload(user, bundles.broken);
@@ -181,8 +215,14 @@ export async function releases(admin) {
     await upload(admin, bundles.first);
     await succeeds(admin, "1.0.0");
   });
+  await admin.step("release-deletion-says-what-stays", async () => {
+    await admin.button("Delete").click();
+    await admin.sees("Its objects stay and keep running");
+    await admin.confirm("Cancel");
+  });
   await keptDataAndSites(admin, user, bundles.fleet);
   if (user !== admin) await user.context.close();
+  await keptByNode(admin, spec, bundles.withClaim);
 }
 
 /** @param {Session} admin @param {Session} user @param {string} fleetBundle */
@@ -228,4 +268,27 @@ async function keptDataAndSites({ api, namespace: name }, user, fleetBundle) {
   // A Release's objects outlive it, and the drain expects an empty namespace.
   await api("DELETE", `/apis/apps/v1/namespaces/${name}/deployments/shop`);
   await open("Release");
+}
+
+/** A node's page follows the copies that an update and its rollback leave. @param {Session} admin @param {object} spec @param {string[]} bundles */
+async function keptByNode({ page, cluster, context, step, sees, show, api, path, namespace }, spec, bundles) {
+  const name = `${namespace}-data`;
+  const [node] = (await api("GET", "/api/v1/nodes")).items;
+  await step("node-kept-data", async () => {
+    await api("POST", RELEASES, { metadata: { name }, spec: { ...spec, copyClaims: true } });
+    await show("nodes.v1.", node.metadata.name, "about", "-");
+    for (const bundle of bundles) {
+      const headers = { Authorization: `Bearer ${cluster.token}` };
+      const { version } = await (await context.request.post(new URL(`${RELEASES}/${name}/bundle`, cluster.server).href, { headers, data: readFileSync(bundle) })).json();
+      await eventually(async () => assert.deepEqual(await api("GET", `${RELEASES}/${name}`).then(({ status }) => [status?.current?.version, status?.next]), [version, undefined]));
+    }
+    await sees(`Release ${name}, from before version 7.0.0`);
+    const { status } = await api("GET", `${RELEASES}/${name}`);
+    await api("PATCH", `${RELEASES}/${name}/status`, { status: { rollbackRequest: status.current.digest } });
+    await sees(`Release ${name}, written by version 7.0.0`);
+    await page.getByText("from before version 7.0.0").waitFor({ state: "detached" });
+  });
+  await api("DELETE", `${RELEASES}/${name}`);
+  await eventually(async () => assert.deepEqual((await api("GET", RELEASES)).items, []));
+  await api("DELETE", path("deployments/shop", "apps"));
 }

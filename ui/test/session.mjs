@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import axe from "axe-core";
 
 const TIMEOUT = 60_000;
 const SCREENS = { wide: { width: 1280, height: 800 }, phone: { width: 390, height: 780 } };
@@ -38,9 +39,21 @@ export function workload(name, script, spec = {}) {
   return { metadata: { name }, spec: { selector: { matchLabels: { app: name } }, template: podTemplate(name, script), ...spec } };
 }
 
+/** The texts in view whose contrast is below 4.5 to 1. @param {import("playwright-core").Page} page @returns {Promise<string[]>} */
+async function faintTexts(page) {
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
+  return page.evaluate(async () => {
+    // Colours that are fading in would count. Spinners never end.
+    for (const animation of document.getAnimations()) if (animation instanceof CSSTransition) animation.finish();
+    /** @type {import("axe-core").AxeResults} */
+    const { violations } = await /** @type {any} */ (window).axe.run({ exclude: ["[data-logs] div:nth-child(n + 20)", "tr:nth-child(n + 10)"] }, { runOnly: ["color-contrast"], preload: false });
+    return violations.flatMap(({ nodes }) => nodes.map(({ html, any }) => `${html.slice(0, 120)}: ${any[0]?.message}`));
+  });
+}
+
 /** @param {import("playwright-core").Browser} browser @param {Cluster} cluster @param {keyof typeof SCREENS} screen */
 export async function openSession(browser, cluster, screen) {
-  const context = await browser.newContext({ viewport: SCREENS[screen], ignoreHTTPSErrors: true });
+  const context = await browser.newContext({ viewport: SCREENS[screen], colorScheme: screen === "phone" ? "dark" : "light", ignoreHTTPSErrors: true });
   for (const name of process.env.FROM_TREE ? ["app.js", "app.css"] : []) {
     await context.route(`**/ui/${name}`, (route) => route.fulfill({ path: fileURLToPath(new URL(`../dist/${name}`, import.meta.url)) }));
   }
@@ -90,6 +103,7 @@ export async function openSession(browser, cluster, screen) {
         await act();
         assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "the page fits the screen");
         assert.deepEqual(complaints, []);
+        assert.deepEqual(await faintTexts(page), []);
       } catch (error) {
         await screenshot("failed");
         console.error(`FAILED  ${screen}: ${name}`, ...complaints);

@@ -38,6 +38,7 @@ export async function sites({ page, step, sees, open, link, button, api, namespa
     await link(fleet[1].site).click();
     await sees("3h ago");
     await page.getByRole("row", { name: /NotReady/ }).waitFor();
+    assert.equal(await button("Delete").count(), 0);
   });
   for (const { site } of fleet) {
     await api("DELETE", `/api/v1/nodes/${site}`);

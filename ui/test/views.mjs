@@ -37,6 +37,23 @@ export async function views({ page, step, sees, open, show, link, tab, api, path
     await page.keyboard.type("echo 6x7 | sed s/6x7/forty-two/\n");
     await shell.getByText(/^forty-two/).first().waitFor();
   });
+  await step("shell-interrupted", async () => {
+    const shell = page.locator("[data-shell] .xterm-rows");
+    await page.keyboard.type("cd /tmp; f() { local kept=local; echo be''gun >&2; while :; do sleep 1000; done; }; kept=global; once=1 f >/dev/null\nkept=pasted\n");
+    await shell.getByText("begun").first().waitFor();
+    await page.keyboard.press("Control+C");
+    await shell.getByText("/tmp #").first().waitFor();
+    await page.keyboard.type('echo "$? $kept [$once]"\n');
+    await shell.getByText("130 global []").first().waitFor();
+  });
+  await step("shell-outlives-other-tabs", async () => {
+    await tab("Logs").click();
+    await page.locator("[data-shell]").waitFor({ state: "hidden" });
+    await tab("Shell").click();
+    await eventually(async () => assert(await page.evaluate(() => document.activeElement?.closest("[data-shell]") !== null)));
+    await page.keyboard.type('echo "still $kept"\n');
+    await page.locator("[data-shell] .xterm-rows").getByText("still global").first().waitFor();
+  });
   await step("charts", async () => {
     await open("Overview");
     for (const name of ["CPU usage", "Memory usage"]) {
@@ -47,6 +64,8 @@ export async function views({ page, step, sees, open, show, link, tab, api, path
     await show("deployments.v1.apps", "page", "about", "default");
     await page.getByRole("img", { name: "Memory usage" }).waitFor();
     await page.getByRole("row", { name: /^page-/ }).first().waitFor();
+    const service = page.locator("section", { has: page.getByRole("link", { name: "Service page" }) });
+    await service.getByRole("link", { name: /^http:.*:8080/ }).waitFor();
   });
   await step("secret-reference", async () => {
     await show("pods.v1.", "hello", "about", "default");

@@ -1,8 +1,6 @@
 //! `POST /apis/sampan.dev/v1/releases/NAME/bundle`: the upload of a bundle, as the dashboard sends it. The API server has
 //! checked the verb `create` on `releases/bundle`.
 
-use std::sync::{Arc, OnceLock};
-
 use axum::body::Body;
 use axum::extract::{Extension, Path, State};
 use axum::http::header::CONTENT_TYPE;
@@ -12,11 +10,12 @@ use sampan_api::status::Status;
 use sampan_apiserver::{ApiServer, UserInfo};
 use sampan_manifests::Applier;
 use sampan_releases::{Permission, Uploads};
+use sampan_util::late::Late;
 use serde_json::{Value, json};
 
 /// The route. It is part of the API server, and later its client too.
 #[derive(Clone, Default)]
-pub(crate) struct UploadRoute(Arc<OnceLock<(ApiServer, Uploads)>>);
+pub(crate) struct UploadRoute(Late<(ApiServer, Uploads)>);
 
 /// Whether this is the path of an upload.
 pub fn is_upload(path: &str) -> bool {
@@ -27,7 +26,7 @@ pub fn is_upload(path: &str) -> bool {
 
 impl UploadRoute {
     pub(crate) fn attach(&self, api: &ApiServer, uploads: Uploads) {
-        drop(self.0.set((api.clone(), uploads)));
+        self.0.set((api.clone(), uploads));
     }
 
     pub(crate) fn router(&self) -> axum::Router {
@@ -37,7 +36,8 @@ impl UploadRoute {
     }
 
     async fn receive(&self, user: UserInfo, name: &str, uri: &Uri, body: Body) -> Result<Value, Status> {
-        let (api, uploads) = self.0.get().ok_or_else(|| Status::unavailable("the server is starting"))?;
+        let parts = self.0.get().ok_or_else(|| Status::unavailable("the server is starting"))?;
+        let (api, uploads) = &*parts;
         let permission = permission(uri)?;
         if permission != Permission::Newer && !may_update(api, user.clone(), name).await {
             let message = "only a user who may update the Release can upload an older or a failed version";
@@ -48,6 +48,7 @@ impl UploadRoute {
             Status::failure(error.code.as_u16(), &reason, error.to_string())
         })?;
         let version = bundle.contents.version.as_ref().map(ToString::to_string);
+        let name = &bundle.contents.name;
         tracing::info!(release = name, version, user = user.name, "a bundle was uploaded");
         Ok(json!({"name": name, "version": version, "digest": bundle.digest}))
     }
