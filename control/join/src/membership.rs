@@ -32,10 +32,10 @@ pub struct MemberState {
     pub reachable: Option<bool>,
     /// How many entries of the log it lacks, where that is known.
     pub lag: Option<u64>,
-    /// The newest level that it understands, where that is known; servers before 0.3 do not report it.
+    /// The newest level that it understands, where that is known.
     #[serde(default)]
     pub level: Option<u16>,
-    /// The level that the group is at; servers before 0.3 do not report it.
+    /// The level that the group is at.
     #[serde(default)]
     pub group_level: Option<u16>,
 }

@@ -49,7 +49,7 @@ pub struct EndpointConfig {
     pub reset_key: [u8; 64],
     /// Decides whether certificates are expired.
     pub clock: Arc<dyn Clock>,
-    /// The version of this build, for the peer's logs.
+    /// The version of this build, by which the peer knows what it can do.
     pub build: String,
     /// The interval of keep-alive messages on an idle connection.
     pub keep_alive: Duration,

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
+use sampan_util::release::Release;
 use serde::{Deserialize, Serialize};
 
 use crate::certificate::CertificateFault;
@@ -132,6 +133,16 @@ pub enum TransportError {
         ours: ProtocolRange,
         /// What the other side speaks.
         theirs: ProtocolRange,
+    },
+    /// The peer's release is older than the one before this build's.
+    #[error("{name} runs sampan {theirs}, which is too old for sampan {ours}: upgrade it by hand")]
+    TooOld {
+        /// The name in its certificate.
+        name: String,
+        /// The version of this build.
+        ours: String,
+        /// The other side's.
+        theirs: Release,
     },
     /// The peer refused us and said why.
     #[error("{address} refused the connection: {reason}")]

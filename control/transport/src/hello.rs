@@ -2,6 +2,9 @@
 //! what follows from it: the protocol, or a refusal. Pure over any byte stream; the TLS below has
 //! authenticated it.
 //!
+//! The protocol and the build say all that a peer can do. A build before the previous release is refused here, so
+//! nothing else has to find out a peer's age.
+//!
 //! The dialling side writes its hello, the accepting side answers with its own or with a refusal.
 //! Fields are only ever appended (trailing bytes are ignored by older builds).
 
@@ -9,6 +12,7 @@ use std::fmt;
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use sampan_util::release::Release;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -23,8 +27,8 @@ use crate::quic;
 
 /// The newest protocol that this build speaks.
 pub const PROTOCOL: u32 = 4;
-/// The oldest protocol that this build speaks.
-pub const PROTOCOL_OLDEST: u32 = 1;
+/// The oldest protocol that this build speaks: the previous release offers no newer one under `--emulated-version`.
+pub const PROTOCOL_OLDEST: u32 = 3;
 
 /// The first protocol in which a node announces the kind of its link.
 pub(crate) const PROTOCOL_LINKS: u32 = 4;
@@ -79,13 +83,7 @@ struct Hello {
     build: String,
     /// The sender's clock, in seconds since 1970, right or wrong.
     time: u64,
-    #[serde(deserialize_with = "or_default")]
     link: LinkKind,
-}
-
-/// Reads a last field that older builds do not send.
-fn or_default<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<LinkKind, D::Error> {
-    Ok(LinkKind::deserialize(deserializer).unwrap_or_default())
 }
 
 impl Hello {
@@ -123,6 +121,12 @@ impl HelloParams<'_> {
         peer: &Checked,
         theirs: &Hello,
     ) -> Result<Negotiated, TransportError> {
+        if let Some(release) =
+            Release::of_version(&theirs.build).filter(|theirs| theirs.is_too_old_for(self.build))
+        {
+            let name = peer.identity.name.clone();
+            return Err(TransportError::TooOld { name, ours: self.build.to_owned(), theirs: release });
+        }
         let Some(protocol) = self.protocols.agree(theirs.protocols) else {
             return Err(TransportError::Protocol {
                 address: address.to_owned(),
@@ -207,6 +211,10 @@ where
             reason: format!("the certificate of {} has expired", peer.identity),
             hello,
         },
+        // The peer prints the reason of this code as it is.
+        Err(error @ TransportError::TooOld { .. }) => {
+            HelloResponse::Refused { code: RefusalCode::Other, reason: error.to_string(), hello }
+        }
         Err(_) => HelloResponse::Refused {
             code: RefusalCode::Protocol,
             reason: format!("protocol {} is spoken here, not {}", terms.protocols, theirs.protocols),
@@ -219,7 +227,10 @@ where
 
 /// Whether the accepting side sent a refusal before this error, which should arrive.
 pub(crate) fn was_answered(error: &TransportError) -> bool {
-    matches!(error, TransportError::Expired { .. } | TransportError::Protocol { .. })
+    matches!(
+        error,
+        TransportError::Expired { .. } | TransportError::Protocol { .. } | TransportError::TooOld { .. }
+    )
 }
 
 fn broken(address: &str, error: &FrameError) -> TransportError {
@@ -312,19 +323,8 @@ mod tests {
         for (a, b, expected) in cases {
             assert_eq!((a.agree(b), b.agree(a)), (expected, expected), "{a} and {b}");
         }
-        assert_eq!(ProtocolRange::upto(1).to_string(), "1");
+        assert_eq!(ProtocolRange::upto(3).to_string(), "3");
         assert_eq!(range(1, 2).to_string(), "1 to 2");
-    }
-
-    #[test]
-    fn hellos_with_and_without_the_kind_of_link_are_read_by_both_builds() {
-        let old = (ProtocolRange::upto(3), "old".to_owned(), 7_u64);
-        let mut hello: Hello = postcard::from_bytes(&postcard::to_vec(&old).unwrap()).unwrap();
-        assert_eq!((hello.time, hello.link), (7, LinkKind::Unmetered));
-        hello.link = LinkKind::Metered;
-        let new = postcard::to_vec(&hello).unwrap();
-        assert_eq!(postcard::from_bytes::<Hello>(&new).unwrap(), hello);
-        assert_eq!(postcard::from_bytes::<(ProtocolRange, String, u64)>(&new).unwrap(), old);
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 use sampan_rollout::node_call::{BoxError, CallError};
 use sampan_rollout::sites::{Site, Sites};
+use sampan_util::release::Release;
 use serde_json::Value;
 
 /// A server.
@@ -46,6 +47,8 @@ pub(crate) struct Machine {
     pub(crate) labels: BTreeMap<String, String>,
     /// A hash that changes if the machine joins again, or its node reports another version.
     pub(crate) identity: u32,
+    /// The release that its node has reported last.
+    pub(crate) release: Option<Release>,
     pub(crate) is_online: bool,
     /// Whether it has a node that is ready, on which pods may hold its restart.
     pub(crate) has_pods: bool,
@@ -65,6 +68,7 @@ impl Machine {
         Self {
             labels: node.labels().clone(),
             identity: crc32fast::hash(identity.as_bytes()),
+            release: version.and_then(Release::of_kubelet),
             is_online: is_ready,
             has_pods: is_ready,
             is_at_data_cap: sampan_rollout::sites::is_at_data_cap(node),

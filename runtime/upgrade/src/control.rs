@@ -32,7 +32,7 @@ pub enum Request {
     Status,
     /// Report the health and [`Status::images`].
     Images,
-    /// Report the health and [`Status::list`]. Versions before 0.7 close the connection.
+    /// Report the health and [`Status::list`].
     Problems,
     /// Save a snapshot as [`Directory::snapshot`].
     Snapshot,
@@ -53,39 +53,20 @@ pub struct Status {
     pub pid: u32,
     /// Its version.
     pub version: String,
-    /// Its machine's name. Versions before 0.7 do not report it.
+    /// Its machine's name.
     pub name: String,
     /// The problems that it knows, for [`Request::Problems`].
     pub list: Vec<sampan_problems::Problem>,
     /// Why it is not healthy.
     pub problems: Vec<String>,
-    /// What deserves attention although it is healthy, for versions before 0.7.
-    pub warnings: Vec<String>,
-    /// Whether a damaged file could not be repaired. The warnings name it, so that earlier versions print it too.
-    pub is_damaged: bool,
     /// Whether it is an agent without a connection to a server.
     pub offline: bool,
-    /// The version of the server that an agent is connected to. Version 0.5.0 does not report it.
+    /// The version of the server that an agent is connected to.
     pub server_version: Option<String>,
     /// The pods of its node that are meant to run.
     pub pods: Vec<Pod>,
-    /// The names of those that report a problem with their own settings.
-    pub misconfigured_pods: Vec<String>,
     /// The IDs of their images.
     pub images: Vec<String>,
-    /// On a server, the cluster's Releases that are not ready.
-    pub releases: Vec<Release>,
-    /// On a server, a warning that the objects are near the database's quota or beyond it.
-    pub quota_warning: Option<String>,
-}
-
-/// A Release in a [`Status`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Release {
-    /// Its name and why it is not ready, as a sentence.
-    pub summary: String,
-    /// Whether its workloads are not known to work, rather than only an update being under way or having failed.
-    pub is_down: bool,
 }
 
 /// A pod in a [`Status`].

@@ -2,6 +2,7 @@
 //! continues where an earlier one ended. The signature vouches for the content, so the server need not be trusted.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,17 +67,22 @@ enum Failure {
     Final(UpgradeError),
 }
 
-/// Completes the file at `path` to `size` bytes.
+/// Completes the file at `path` to `size` bytes, and reports the bytes of each piece to `count`.
 ///
 /// # Errors
 /// After [`UpgradeError::Download`], a later call continues.
-pub async fn fetch(url: &str, path: &Path, size: u64) -> Result<(), UpgradeError> {
+pub async fn fetch(
+    url: &str,
+    path: &Path,
+    size: u64,
+    count: &(dyn Fn(u64) + Sync),
+) -> Result<(), UpgradeError> {
     let length = || std::fs::metadata(path).map_or(0, |file| file.len());
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(16));
     let mut furthest = length();
     let mut streak = FailureStreak::new(furthest);
     while length() < size {
-        let error = match Box::pin(attempt(url, path, length(), size)).await {
+        let error = match Box::pin(attempt(url, path, length(), size, count)).await {
             Ok(()) => break,
             Err(Failure::Final(error)) => return Err(error),
             Err(Failure::Transient(error)) => error,
@@ -95,7 +101,13 @@ pub async fn fetch(url: &str, path: &Path, size: u64) -> Result<(), UpgradeError
     Ok(())
 }
 
-async fn attempt(url: &str, path: &Path, offset: u64, size: u64) -> Result<(), Failure> {
+async fn attempt(
+    url: &str,
+    path: &Path,
+    offset: u64,
+    size: u64,
+    count: &(dyn Fn(u64) + Sync),
+) -> Result<(), Failure> {
     let response = get(url, offset).await.map_err(Failure::Transient)?;
     let start = match (download::body_offset(&response, offset), response.status()) {
         (Some(start), _) => start,
@@ -114,7 +126,9 @@ async fn attempt(url: &str, path: &Path, offset: u64, size: u64) -> Result<(), F
     let mut file =
         tokio::fs::OpenOptions::new().create(true).append(true).open(path).await.map_err(unwritable)?;
     file.set_len(start).await.map_err(unwritable)?;
-    let appended = download::append(response.into_body(), &mut file, start..size, STALL, &|_| {}).await;
+    let counted = AtomicU64::new(start);
+    let progress = |length| count(length - counted.swap(length, Relaxed));
+    let appended = download::append(response.into_body(), &mut file, start..size, STALL, &progress).await;
     appended.map_err(|error| match error {
         DownloadError::Interrupted(error) => Failure::Transient(error.into()),
         DownloadError::TooShort => Failure::Transient("the file is shorter than its signature says".into()),
@@ -172,7 +186,7 @@ mod tests {
             }
             requests
         };
-        let (fetched, requests) = tokio::join!(fetch(&url, file.path(), 10), serve);
+        let (fetched, requests) = tokio::join!(fetch(&url, file.path(), 10, &|_| {}), serve);
         (fetched.map(|()| std::fs::read_to_string(&file).unwrap()), requests)
     }
 

@@ -101,15 +101,8 @@ impl State {
     /// Why the upgrade was rolled back; `None` if it was not.
     #[must_use]
     pub fn rollback_cause(&self) -> Option<RollbackCause> {
-        // Version 0.4 records no cause, and ends the reason with this text. The guard of a trial is the old binary, so
-        // every upgrade from that version has such a record.
-        const LEGACY_NOT_CONNECTED: &str = "the agent is not connected to a server";
         match self {
-            Self::RolledBack { cause: Some(cause), .. } => Some(*cause),
-            Self::RolledBack { reason, .. } if reason.ends_with(LEGACY_NOT_CONNECTED) => {
-                Some(RollbackCause::NotConnected)
-            }
-            Self::RolledBack { .. } => Some(RollbackCause::Other),
+            Self::RolledBack { cause, .. } => Some(cause.unwrap_or(RollbackCause::Other)),
             Self::Pending { .. } | Self::Confirmed => None,
         }
     }

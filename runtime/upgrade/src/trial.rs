@@ -16,7 +16,6 @@ pub(crate) enum Unhealthy {
     /// The first problem that the service itself reports.
     #[error("{0}")]
     Reported(String),
-    /// Leaders of version 0.4 look for this text in the reason of a rollback, so it must not change.
     #[error("the agent is not connected to a server")]
     NotConnected,
     #[error("pod {0} was ready before, and is not now")]
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn leaders_of_every_version_recognize_an_agent_that_did_not_connect() {
+    fn leaders_recognize_an_agent_that_did_not_connect() {
         use crate::State;
 
         let timed_out = |source| TrialError::TimedOut { timeout: Duration::from_secs(4), source };
@@ -165,9 +164,6 @@ mod tests {
             (timed_out(Unhealthy::NoResponse), RollbackCause::Other),
         ] {
             assert_eq!(error.rollback_cause(), expected);
-            let legacy =
-                serde_json::json!({"state": "RolledBack", "reason": sampan_util::error::chain(&error)});
-            assert_eq!(serde_json::from_value::<State>(legacy).unwrap().rollback_cause(), Some(expected));
         }
         for (cause, expected) in
             [("NotConnected", RollbackCause::NotConnected), ("Later", RollbackCause::Other)]

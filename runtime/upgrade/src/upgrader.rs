@@ -170,7 +170,7 @@ impl Upgrader {
         let path = self.allocate()?;
         let (partial, size) = (partial(&path), self.signed.size);
         match source {
-            Source::Url(url) => download::fetch(&url, &partial, size).await?,
+            Source::Url(url) => download::fetch(&url, &partial, size, &|_| {}).await?,
             Source::File(file) => {
                 let to = partial.clone();
                 // One more byte reveals a file that is too long.

@@ -107,7 +107,6 @@ impl Renewer {
             let mut pause = self.pause();
             // The server's clock may be set a moment after ours, and until then it issues certificates that are too old.
             let is_old = is_due(&self.joined, &self.joined.client_pem, (self.clock)()).unwrap_or(false);
-            // A server of version 0.5 states no site, however often it is asked.
             if is_old || (checked.is_err() && self.has_moved()) {
                 pause = pause.min(retry);
                 retry = sampan_util::backoff::doubled(retry, Duration::MAX);

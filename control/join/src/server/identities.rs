@@ -387,13 +387,12 @@ mod tests {
     }
 
     #[test]
-    fn machines_of_every_version_recognize_a_taken_name() {
+    fn a_taken_name_has_its_cause() {
         for refusal in
             [Refusal::NodeTaken, Refusal::NodeJustTaken, Refusal::NodeOfServer, Refusal::ServerTaken]
         {
             let status = Status::from(refusal("n1".to_owned()));
             assert_eq!(RefusalCause::of(&status), Some(RefusalCause::NameTaken));
-            assert_eq!(RefusalCause::from_legacy_message(&status), Some(RefusalCause::NameTaken));
         }
     }
 }

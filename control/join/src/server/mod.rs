@@ -268,12 +268,8 @@ impl Inner {
     }
 
     async fn create_token(&self, wanted: &NewToken, options: &TokenOptions) -> Result<CreatedToken, Status> {
-        if !options.labels.is_empty() {
-            labels::check_enforced(self, labels::LABELS).await?;
-        }
         if options.needs_site() || options.labels.contains_key(sampan_api::sites::LABEL) {
             sites::check_options(wanted.role, options)?;
-            labels::check_enforced(self, labels::SITES).await?;
         }
         let authorities = self.config.pki.authorities();
         let authority = authorities

@@ -16,7 +16,7 @@ use sampan_apiserver::{Body, UserInfo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Inner, approvals, authorities, enrollment, labels, members, records, sites, snapshot};
+use super::{Inner, approvals, authorities, enrollment, members, records, sites, snapshot};
 use crate::wire::{Decision, NewRestrictedToken, SiteApproval, Time, TokenOptions};
 
 /// The largest request.
@@ -118,7 +118,6 @@ async fn approve_at_site(
     let work = async {
         let SiteApproval { site } = read(request).await?;
         sites::check_name(&site)?;
-        labels::check_enforced(&inner, labels::SITES).await?;
         approvals::decide(&inner, &machine, Decision::Approved, Some(&site)).await
     };
     answer(StatusCode::OK, work.await)

@@ -2,8 +2,7 @@
 
 use futures::future::join_all;
 use sampan_join::{
-    Decision, JoinError, Joined, KEY_FILE, KeyId, MachineRole, Member, Membership as _, TokenOptions,
-    TokenRole, UniqueName, enroll_as,
+    Decision, JoinError, Joined, KEY_FILE, MachineRole, TokenOptions, TokenRole, UniqueName, enroll_as,
 };
 use sampan_pki::CertificateLifetime;
 
@@ -141,7 +140,4 @@ async fn options_that_cannot_be_enforced_are_refused() {
     assert!(refusal(TokenRole::Agent, label("a b")).await.contains("invalid label"));
     let approval = TokenOptions { approval: true, ..TokenOptions::default() };
     assert!(refusal(TokenRole::Server, approval).await.contains("only for agents"));
-    let old = Member { id: 2, name: "old".to_owned(), addresses: Vec::new(), key: KeyId([2; 32]) };
-    cluster.members.add_learner(old).await.unwrap();
-    assert!(refusal(TokenRole::Agent, label("site")).await.contains("\"old\" does not enforce"));
 }

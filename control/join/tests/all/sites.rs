@@ -1,8 +1,6 @@
 //! How a machine gets its site: from its token, from its name, or at its approval.
 
-use sampan_join::{
-    AdminClient, Decision, Joined, KeyId, MachineRole, Member, Membership as _, TokenOptions, TokenRole,
-};
+use sampan_join::{AdminClient, Decision, Joined, MachineRole, TokenOptions, TokenRole};
 use sampan_pki::CertifiedSite;
 use sampan_store::{Op, Storage as _, Txn};
 
@@ -74,11 +72,6 @@ async fn a_site_that_cannot_be_enforced_is_refused() {
     ] {
         assert!(token(&cluster, options).await.unwrap_err().contains(why), "{why}");
     }
-    let old = Member { id: 2, name: "old".to_owned(), addresses: Vec::new(), key: KeyId([2; 32]) };
-    cluster.members.add_learner(old).await.unwrap();
-    assert!(
-        token(&cluster, from_name("{site}")).await.unwrap_err().contains("\"old\" does not enforce sites")
-    );
 }
 
 fn certified(joined: &Joined) -> Option<(String, u64)> {

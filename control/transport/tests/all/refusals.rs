@@ -116,6 +116,25 @@ async fn no_common_protocol_is_one_clear_line_and_n_speaks_with_n_minus_1() {
 }
 
 #[tokio::test]
+async fn a_machine_before_the_previous_release_is_refused_by_name() {
+    for kind in KINDS {
+        let with = |server: &'static str, node: &'static str| {
+            Cluster::with(move |c| c.build = server.to_owned(), move |c| c.build = node.to_owned())
+        };
+        for cluster in [with("0.8.0", "0.7.0"), with("0.7.0", "0.8.1")] {
+            cluster.pair(kind).await;
+        }
+        for cluster in [with("0.8.0", "0.6.9"), with("0.6.9", "0.8.0")] {
+            let error = try_from(&cluster, &cluster.node, kind, None).await.to_string();
+            assert!(
+                error.contains(" runs sampan 0.6, which is too old for sampan 0.8.0"),
+                "{kind:?}: {error}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_caller_that_judges_later_refuses_with_its_own_words() {
     for kind in KINDS {
         let cluster = Cluster::new();

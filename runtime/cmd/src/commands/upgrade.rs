@@ -5,12 +5,15 @@ use std::io::Seek as _;
 use std::path::Path;
 use std::process::ExitCode;
 
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Api, ListParams};
 use sampan_bundle::{PrivateKey, PublicKey};
 use sampan_images::{Digest, Library};
 use sampan_upgrade::{
     Directory, Downgrade, Offline, Options, Signed, Source, State, Upgrade, UpgradeError, Upgrader, control,
     signature_of,
 };
+use sampan_util::release::Release;
 use sampan_wasm::artifact::ArtifactError;
 use sampan_wasm::engine::Engines;
 use sampan_wasm::{HAS_COMPILERS, ImageStore};
@@ -19,10 +22,13 @@ use super::print;
 use crate::owner::become_owner_of_upgrades;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_base::features::CONTROL_PLANE;
-use sampan_config::args::{self, Command, UpgradeArgs, UpgradeCommand, UpgradeTrialArgs};
+use sampan_config::args::{self, Command, ConnectionArgs, UpgradeArgs, UpgradeCommand, UpgradeTrialArgs};
 use sampan_config::installed::InstalledService;
 use sampan_config::pod_settings;
 use sampan_config::settings::{AgentSettings, NodeSettings, Settings};
+use sampan_dev::api_client::Retry;
+use sampan_dev::clusters::select::Access;
+use sampan_dev::clusters::target::Target;
 use sampan_dev::selected_dir;
 use sampan_roles::server::store;
 
@@ -160,7 +166,9 @@ fn report(upgrade: Option<Upgrade>) -> ExitCode {
 /// `sampan upgrade-trial`: whether this binary can run a service, checked while the old one still does.
 pub(super) fn trial(args: UpgradeTrialArgs) -> Result<ExitCode, CommandError> {
     let words = std::iter::once("sampan".into()).chain(args.arguments);
-    let (node, has_pods) = match args::parse(words.collect())?.command {
+    let command = args::parse(words.collect())?.command;
+    let is_server = matches!(command, Command::Server(_));
+    let (node, has_pods) = match command {
         Command::Server(args) => {
             CONTROL_PLANE.require("sampan server")?;
             Settings::server(args).map(|settings| (settings.node, settings.agent))?
@@ -169,6 +177,9 @@ pub(super) fn trial(args: UpgradeTrialArgs) -> Result<ExitCode, CommandError> {
         _ => return Err(CommandError::new("only servers and agents are upgraded")),
     };
     store::check_format(&node.data_dir, node.level)?;
+    if args.compile.is_none() {
+        sampan_base::runtime::current_thread()?.block_on(Box::pin(check_window(&node, is_server)))?;
+    }
     match args.compile {
         Some(image) => sampan_base::runtime::current_thread()?.block_on(compile(&node, &image))?,
         None if has_pods => {
@@ -182,6 +193,49 @@ pub(super) fn trial(args: UpgradeTrialArgs) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// How long the check of versions waits for a server that is not healthy.
+const UNHEALTHY_LIST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// Fails if this version would refuse a machine that the running service knows. No Plan could reach that one again.
+async fn check_window(node: &NodeSettings, is_server: bool) -> Result<(), CommandError> {
+    let Ok(status) = control::call(&Directory::new(&node.data_dir), control::Request::Status).await else {
+        return Ok(());
+    };
+    let mut others = Vec::from_iter(
+        status.server_version.and_then(|it| Release::of_version(&it)).map(|it| ("its server".to_owned(), it)),
+    );
+    if is_server && status.problems.is_empty() {
+        others = releases_of_nodes(&node.data_dir).await?;
+    } else if is_server {
+        // A server without a quorum cannot list its nodes, and may need this upgrade to get one.
+        let listed = tokio::time::timeout(UNHEALTHY_LIST_TIMEOUT, releases_of_nodes(&node.data_dir)).await;
+        others = listed.ok().and_then(Result::ok).unwrap_or_default();
+    }
+    others.retain(|(name, release)| *name != node.name && release.is_too_old_for(VERSION));
+    let Some((name, release)) = others.first() else { return Ok(()) };
+    let more =
+        if others.len() > 1 { format!(" (and {} more machines)", others.len() - 1) } else { String::new() };
+    Err(CommandError::new(format!(
+        "{name}{more} runs sampan {release}, which is too old for {VERSION}: upgrade it first, or delete its Node if it is gone"
+    )))
+}
+
+async fn releases_of_nodes(data_dir: &Path) -> Result<Vec<(String, Release)>, CommandError> {
+    let connection = ConnectionArgs {
+        kubeconfig: None,
+        context: None,
+        data_dir: Some(data_dir.to_owned()),
+        cluster: None,
+    };
+    let client = Target::select(Access::Read, connection)?.client(Retry::WhenBusy)?;
+    let nodes = Api::<Node>::all(client).list(&ListParams::default()).await;
+    let nodes = nodes.with_context(|| "failed to read the versions of the nodes".to_owned())?;
+    let release = |node: Node| {
+        Some((node.metadata.name?, Release::of_kubelet(&node.status?.node_info?.kubelet_version)?))
+    };
+    Ok(nodes.into_iter().filter_map(release).collect())
+}
+
 fn open_images(node: &NodeSettings) -> Result<ImageStore, CommandError> {
     let engines = Engines::new().with_context(|| "WebAssembly cannot run here".to_owned())?;
     ImageStore::open_shared(&node.data_dir.join("images"), engines, node.compiler.clone())
@@ -190,7 +244,7 @@ fn open_images(node: &NodeSettings) -> Result<ImageStore, CommandError> {
 
 /// Whether the running agent is known to have no server that compiles for this version.
 fn lacks_compiling_server(status: &control::Status) -> bool {
-    status.offline || status.server_version.as_deref().is_some_and(|version| version != VERSION)
+    status.server_version.as_deref() != Some(VERSION)
 }
 
 /// A build without compilers needs a server of its version for each image whose code it lacks. The trial would notice
@@ -247,19 +301,6 @@ fn self_test(node: &NodeSettings) -> Result<(), CommandError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_server_of_the_new_version_compiles_for_it() {
-        let connected_to = |version: Option<&str>| control::Status {
-            server_version: version.map(str::to_owned),
-            ..control::Status::default()
-        };
-        assert!(lacks_compiling_server(&control::Status { offline: true, ..control::Status::default() }));
-        assert!(lacks_compiling_server(&connected_to(Some("0.0.1"))));
-        assert!(!lacks_compiling_server(&connected_to(Some(VERSION))));
-        // An agent of 0.5.0 does not name its server's version.
-        assert!(!lacks_compiling_server(&connected_to(None)));
-    }
 
     #[test]
     fn the_signature_lies_beside_the_binary() {

@@ -203,41 +203,31 @@ async fn a_trial_that_is_killed_is_repeated_and_then_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_level_is_held_so_that_a_write_of_the_trial_survives_the_way_back() {
+async fn an_upgrade_strands_no_machine_and_a_write_of_its_trial_survives_the_way_back() {
     let vendor = Vendor::new();
-    // The configuration file makes the binary under test the old version, or the new one.
-    let config = vendor.path("config.yaml");
-    let emulate =
-        |version: &str| std::fs::write(&config, format!("emulated-version: {version:?}\n")).unwrap();
-    emulate("0.3");
-    let mut server = vendor.install_on(Machine::server("s1", &["--config", config.to_str().unwrap()]));
-    server.start().await;
-    let format_file = server.data_dir().join("db/format");
-    let has_format =
-        |number: u8| std::fs::read_to_string(&format_file).unwrap() == format!("sampan-store {number}\n");
-    until("the old level", &server, || async { has_format(3).then_some(()) }).await;
-    server.stop();
+    let mut server = vendor.install_on(Machine::server("s1", &[]));
     server.start().await;
     let (guard, file) = (serving(&server, 0).await, vendor.release("99.0.0", "real", "real"));
+    let nodes = kube::Api::<k8s_openapi::api::core::v1::Node>::all(server.client().await);
+    let status = serde_json::json!({"nodeInfo": {"kubeletVersion": "v1.35.0+sampan.0.6.0"}});
+    let old = serde_json::from_value(serde_json::json!({"metadata": {"name": "far"}, "status": status}));
+    nodes.create(&Default::default(), &old.unwrap()).await.unwrap();
+    ends(&vendor.upgrade(&server, &file, &[]), 1, "far runs sampan 0.6, which is too old");
+    nodes.delete("far", &Default::default()).await.unwrap();
 
-    emulate("0.4");
     let command = vendor.command(&server, &file, &["--settle", "1h"]).spawn().unwrap();
     let child = serving(&server, guard).await;
     assert_eq!(parent_of(child), guard);
     write(&server, "during").await;
-    tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
-    assert!(has_format(3));
-    emulate("0.3");
     kill_process(Pid::from_raw(child.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
     ends(&command.wait_with_output().unwrap(), 2, "SIGKILL");
     assert!(reads(&server, "during").await);
     vendor.assert_unchanged();
 
-    emulate("0.4");
     ends(&vendor.upgrade(&server, &file, &["--settle", "0"]), 0, "was confirmed");
-    assert!(std::fs::read(vendor.installed()).unwrap() == std::fs::read(&file).unwrap());
+    let installed = vendor.installed().metadata().unwrap().ino();
+    assert_eq!(installed, binary().metadata().unwrap().ino(), "the previous binary is the way back");
     ends(&run(&server, &["upgrade", "status"]), 0, "was confirmed");
-    until("the new level", &server, || async { has_format(4).then_some(()) }).await;
     // The child does not outlive its guard.
     server.kill();
     let directory = Directory::new(&server.data_dir());

@@ -17,20 +17,20 @@ use crate::agents::{create, joining, node_ready, ready};
 use crate::cluster::{TEST_TIMEOUT, restarts_of};
 use crate::machine::{Build, Machine, leader, reads, three_of, write};
 
-/// The level after the upgrade.
+/// The level of both versions.
 const NEW: &str = "The cluster is at level 3 (0.4).";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_cluster_is_upgraded_machine_by_machine_and_the_way_back_ends_with_the_last() {
-    rolling(Build::Emulating("0.3"), "The cluster is at level 2 (0.3)").await;
+async fn a_cluster_is_upgraded_machine_by_machine_and_goes_back() {
+    rolling(Build::Emulating("0.7")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous version's binary: SAMPAN_PREVIOUS=PATH"]
 async fn a_cluster_of_the_previous_version_is_upgraded_machine_by_machine() {
     let path = std::env::var_os("SAMPAN_PREVIOUS").expect("SAMPAN_PREVIOUS");
-    rolling(Build::Other(PathBuf::from(path)), NEW).await;
+    rolling(Build::Other(PathBuf::from(path))).await;
 }
 
 #[tokio::test]
@@ -38,7 +38,7 @@ async fn an_unknown_emulated_version_is_refused_with_the_known_ones() {
     let mut machine = Machine::server("s1", &["--cluster-init"]);
     machine.build = Build::Emulating("0.1");
     let line = machine.refused();
-    assert!(line.contains("--emulated-version") && line.contains("0.2, 0.3, 0.4"), "{line}");
+    assert!(line.contains("--emulated-version") && line.contains("0.7, 0.8"), "{line}");
     assert!(!machine.data_dir().exists(), "nothing was begun");
 }
 
@@ -158,8 +158,7 @@ async fn pod_of(agent: &Machine, servers: &[Machine; 3]) -> Pod {
     ready(&client, agent, &format!("on-{}", agent.name)).await
 }
 
-/// `level` is that of a cluster with servers of the `old` build.
-async fn rolling(old: Build, level: &str) {
+async fn rolling(old: Build) {
     let mut servers = three_of(old.clone()).await;
     // One node of each version from the beginning.
     let mut nodes =
@@ -168,7 +167,7 @@ async fn rolling(old: Build, level: &str) {
 
     for (place, step) in [(2, "third"), (1, "second")] {
         replace(&mut servers, place, &Build::Present, step).await;
-        reaches(&servers[place], level).await;
+        reaches(&servers[place], NEW).await;
     }
     // Once with an older leader, once with a newer one.
     for step in ["one", "other"] {
@@ -182,7 +181,7 @@ async fn rolling(old: Build, level: &str) {
     // One server returns to the old version while that is possible, and is upgraded again.
     replace(&mut servers, 2, &old, "back").await;
     replace(&mut servers, 2, &Build::Present, "again").await;
-    reaches(&servers[2], level).await;
+    reaches(&servers[2], NEW).await;
     for (agent, before) in nodes.iter().zip(&before) {
         let now = pod_of(agent, &servers).await;
         assert_eq!(
@@ -195,11 +194,7 @@ async fn rolling(old: Build, level: &str) {
     for server in &servers {
         reaches(server, NEW).await;
     }
-    if level == NEW {
-        replace(&mut servers, 1, &old, "back-at-last").await;
-    } else {
-        no_way_back(&mut servers, &old).await;
-    }
+    replace(&mut servers, 1, &old, "back-at-last").await;
     // Nodes may be upgraded at any time.
     for (agent, before) in nodes.iter().zip(&before) {
         let now = pod_of(agent, &servers).await;
@@ -213,23 +208,4 @@ async fn rolling(old: Build, level: &str) {
     nodes[0].spawn();
     let now = pod_of(&nodes[0], &servers).await;
     assert_eq!(now.metadata.uid, before[0].metadata.uid);
-}
-
-/// Once all servers were upgraded, an older one is refused, whether it was a member or wants to join.
-async fn no_way_back(servers: &mut [Machine; 3], old: &Build) {
-    servers[1].stop();
-    servers[1].build = old.clone();
-    let line = servers[1].refused();
-    assert!(line.contains("format 4") && line.contains("up to 3"), "{line}");
-    servers[1].build = Build::Present;
-    servers[1].start().await;
-    write(&servers[1], "unharmed").await;
-    assert!(reads(&servers[0], "unharmed").await);
-
-    let (url, token) = (servers[0].url(), servers[0].token("server"));
-    let mut newcomer = Machine::server("s4", &["--server", &url, "--token", &token]);
-    newcomer.build = old.clone();
-    let line = newcomer.refused();
-    assert!(line.contains("s4 is too old for this cluster") && line.contains("level 2 (0.3)"), "{line}");
-    assert!(!members(&servers[0]).contains("s4"));
 }

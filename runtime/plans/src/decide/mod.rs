@@ -183,8 +183,7 @@ impl Observed<'_> {
             } else if self.report(name).is_some_and(observe::is_on_trial) {
                 return Some(format!("server {name} is being upgraded"));
             } else if is_voter {
-                let responds =
-                    matches!(self.responses.reports.get(name), Some(Ok(_) | Err(CallError::Unsupported)));
+                let responds = matches!(self.responses.reports.get(name), Some(Ok(_)));
                 if machine.is_online && responds {
                     up += 1;
                 } else {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use sampan_rollout::node_call::CallError;
 use sampan_upgrade::{RollbackCause, State};
 use semver::Version;
 
@@ -94,9 +93,6 @@ pub(super) fn machines(status: &mut Status, observed: &Observed<'_>) {
                 } else {
                     observe_staging(entry, report, observed)
                 }
-            }
-            Some(Err(error @ CallError::Unsupported)) if entry.step != Step::Upgrading => {
-                entry.set(Step::Unsupported, &format!("{error}; replace its binary by hand once"));
             }
             None if observed.is_online(&entry.name) => {}
             _ => observe_unreachable(entry, observed),

@@ -268,7 +268,7 @@ fn a_failed_check_stops_the_plan_and_a_failed_download_does_not() {
 fn agents_that_are_offline_or_cannot_be_upgraded_are_named_and_block_nobody() {
     let mut cluster = Cluster::new(&["s1", "a1", "a2", "a3", "a4", "a5", "a6"], &json!({}));
     cluster.plug("a1", false);
-    cluster.errors.insert("a2".to_owned(), CallError::Unsupported);
+    cluster.report("a2").obstacle = Some("it embeds sampan".to_owned());
     cluster.report("a3").obstacle = Some("it has no key".to_owned());
     cluster.report("a4").version = "2.1.0".to_owned();
     cluster.report("a5").arch = "../x".to_owned();
@@ -278,7 +278,22 @@ fn agents_that_are_offline_or_cannot_be_upgraded_are_named_and_block_nobody() {
     cluster.plug("a1", true);
     cluster.report("a3").obstacle = None;
     assert_eq!(cluster.finish(), ["a1", "a3"]);
-    cluster.says("Waiting", "a2: the node runs an older version");
+    cluster.says("Waiting", "a2: it embeds sampan");
+}
+
+#[test]
+fn a_server_waits_while_its_new_version_would_refuse_a_machine() {
+    let mut cluster = Cluster::new(&["s1", "a1"], &json!({"version": "1.2.0"}));
+    let run = |cluster: &mut Cluster, name: &str, version: &str| {
+        cluster.machines.get_mut(name).unwrap().release = sampan_util::release::Release::of_version(version);
+    };
+    run(&mut cluster, "s1", "1.0.0");
+    run(&mut cluster, "a1", "1.0.0");
+    cluster.plug("a1", false);
+    assert!(cluster.settle().is_empty());
+    cluster.says("Waiting", "a1 runs sampan 1.0, which is too old");
+    run(&mut cluster, "a1", "1.1.0");
+    assert_eq!(cluster.settle(), ["s1"]);
 }
 
 fn only_agents() -> Value {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use sampan_kinds::window::WindowError;
 use sampan_rollout::waves::{Member, Progress, Verdict};
+use sampan_util::release::Release;
 use semver::Version;
 
 use super::Observed;
@@ -21,6 +22,11 @@ pub(super) enum Obstacle {
     DataCap,
     #[error("the variable TZ of its site: {0}")]
     TimeZone(WindowError),
+    /// The new version would refuse that machine, and no Plan could reach it again.
+    #[error(
+        "{name} runs sampan {release}, which is too old for the new version: upgrade it first, or remove it"
+    )]
+    LeftBehind { name: String, release: Release },
 }
 
 /// Obstacles by the names of machines.
@@ -30,11 +36,25 @@ fn is_unfinished(entry: &Entry) -> bool {
     entry.step == Step::Pending || entry.is_active()
 }
 
+/// Another machine that would not work with this server after its upgrade.
+fn left_behind(server: &str, observed: &Observed<'_>) -> Option<Obstacle> {
+    let version = observed.spec.version.to_string();
+    observed.machines.iter().filter(|(name, _)| *name != server).find_map(|(name, machine)| {
+        let release = machine.release.filter(|release| release.is_too_old_for(&version))?;
+        Some(Obstacle::LeftBehind { name: name.clone(), release })
+    })
+}
+
 pub(super) fn obstacles(status: &Status, observed: &Observed<'_>) -> Obstacles {
     // Reading a time zone takes longer than all else that is done for a machine.
     let mut openings = BTreeMap::new();
     let mut obstacle = |entry: &Entry| {
         let machine = observed.machines.get(&entry.name)?;
+        if entry.server
+            && let Some(obstacle) = left_behind(&entry.name, observed)
+        {
+            return Some(obstacle);
+        }
         let site = machine.site.as_ref();
         let must_download = !entry.server && matches!(entry.step, Step::Pending | Step::Staging);
         let zone = site.and_then(|site| site.time_zone());
@@ -62,7 +82,9 @@ pub(super) fn first_opening(
     let openings =
         status.machines.iter().filter(is_due).filter_map(|entry| match obstacles.get(&entry.name) {
             Some(Obstacle::Window(opens)) => Some(Some(*opens)),
-            Some(Obstacle::Held | Obstacle::DataCap | Obstacle::TimeZone(_)) => None,
+            Some(
+                Obstacle::Held | Obstacle::DataCap | Obstacle::TimeZone(_) | Obstacle::LeftBehind { .. },
+            ) => None,
             None => Some(None),
         });
     openings.min().flatten()

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use sampan_meter::Use;
 use sampan_upgrade::{Signed, UpgradeError, signature_of};
 
 use super::job::{Job, JobError};
@@ -21,6 +22,7 @@ async fn attempt(shared: &Arc<ExecutorState>, order: &Fetch) -> Result<Binary, J
     if !is_arch(&order.arch) {
         return Err(JobError::Final("invalid architecture".to_owned()));
     }
+    let meter = &shared.config.meter;
     let signature = match (&order.signature, &order.location) {
         (Some(signature), _) => signature.clone(),
         (None, Location::Url(url)) => sampan_upgrade::fetch_signature(&signature_of(url)).boxed().await?,
@@ -36,9 +38,11 @@ async fn attempt(shared: &Arc<ExecutorState>, order: &Fetch) -> Result<Binary, J
     let path = blocking(move || own.store.allocate(&arch, &sha256, None)).await?;
     match &order.location {
         Location::Url(url) => {
+            meter.allowance().map_err(|wait| JobError::Transient(wait.to_string()))?;
             store::check_space(&path, size)?;
             let partial = store::partial(&path);
-            let downloaded = sampan_upgrade::download(url, &partial, size).boxed().await;
+            let count = |bytes| meter.record(Use::Downloads, bytes);
+            let downloaded = sampan_upgrade::download(url, &partial, size, &count).boxed().await;
             if !matches!(downloaded, Ok(()) | Err(UpgradeError::Download { .. })) {
                 drop(std::fs::remove_file(&partial));
             }

@@ -42,6 +42,8 @@ pub struct ExecutorConfig {
     pub obstacle: Option<&'static str>,
     /// Whether this is a server, which keeps binaries for other machines.
     pub is_server: bool,
+    /// The machine's data plan.
+    pub meter: sampan_meter::Meter,
 }
 
 /// Why an [`Executor`] has no report for the leader.

@@ -1,6 +1,8 @@
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::time::Duration;
 
 use sampan_bundle::PrivateKey;
+use sampan_meter::{Cap, Meter, Plan};
 use tempfile::TempDir;
 
 use super::*;
@@ -24,6 +26,7 @@ impl Site {
             arch: "arm64".to_owned(),
             obstacle: None,
             is_server: true,
+            meter: Meter::default(),
         });
         executor.0.running.set(Ok("1".repeat(64))).unwrap();
         Self { directory, key: PrivateKey::parse(&private).unwrap(), executor }
@@ -55,6 +58,31 @@ impl Site {
 
 fn other_key() -> PrivateKey {
     PrivateKey::parse(&sampan_bundle::generate().unwrap().0).unwrap()
+}
+
+#[tokio::test]
+async fn a_servers_download_counts_towards_its_data_cap_and_waits_at_it() {
+    let site = Site::new();
+    let meter = &site.executor.0.config.meter;
+    meter.set_annotated(Plan { cap: Some(Cap::Bytes(3)), reset_day: None });
+    site.publish("one", &site.key);
+    let signature = std::fs::read_to_string(site.directory.path().join("one.sig")).unwrap();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let location = Location::Url(format!("http://{}/one", listener.local_addr().unwrap()));
+    std::thread::spawn(move || {
+        let mut stream = listener.accept().unwrap().0;
+        BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\none").unwrap();
+    });
+    let fetch = Action::Fetch(Fetch { arch: "arm64".to_owned(), location, signature: Some(signature) });
+    assert!(matches!(site.outcome("first", &fetch).await, Progress::Fetched(_)));
+    assert_eq!(meter.used().total(), 3);
+
+    site.publish("two", &site.key);
+    let signature = std::fs::read_to_string(site.directory.path().join("two.sig")).ok();
+    let Action::Fetch(order) = fetch else { panic!() };
+    let waiting = site.outcome("second", &Action::Fetch(Fetch { signature, ..order })).await;
+    assert!(matches!(&waiting, Progress::Retrying(why) if why.contains("data cap")), "{waiting:?}");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Connections between machines: those that this server opens, and those that it accepts.
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,6 +11,7 @@ use sampan_plans::Executor;
 use sampan_raft::{QuicPeers, RaftStore};
 use sampan_transport::{ALPN, Connection, Endpoint, KeyId, Purpose, Role, Stream, Target, TransportError};
 use sampan_tunnel::{ServerInfo, TunnelServer};
+use sampan_util::late::Late;
 use tokio_util::sync::CancellationToken;
 
 /// Connections to other servers for everything except Raft: one each, and another one each for pods, whose slow
@@ -53,7 +54,7 @@ impl OtherServers {
 pub(super) async fn accept(
     endpoint: Endpoint,
     (store, peers): (Arc<RaftStore>, QuicPeers),
-    tunnels: Arc<OnceLock<TunnelServer>>,
+    tunnels: Late<TunnelServer>,
     plans: Executor,
     shutdown: CancellationToken,
 ) {
@@ -67,7 +68,7 @@ pub(super) async fn accept(
             let locating = locate(connection.clone(), Arc::downgrade(&store), peers.clone());
             sampan_util::spawn(shutdown.clone().run_until_cancelled_owned(locating));
         }
-        let (store, tunnels, plans) = (Arc::clone(&store), Arc::clone(&tunnels), plans.clone());
+        let (store, tunnels, plans) = (Arc::clone(&store), tunnels.clone(), plans.clone());
         sampan_util::spawn(async move {
             match (connection.peer().role, tunnels.get()) {
                 (Role::Server, _) => serve_server(connection, &store, &tunnels, &plans).await,
@@ -131,7 +132,7 @@ async fn locate(connection: Connection, store: std::sync::Weak<RaftStore>, peers
 async fn serve_server(
     connection: Connection,
     store: &Arc<RaftStore>,
-    tunnels: &OnceLock<TunnelServer>,
+    tunnels: &Late<TunnelServer>,
     plans: &Executor,
 ) {
     while let Ok((purpose, stream)) = connection.accept().await {
@@ -141,7 +142,7 @@ async fn serve_server(
                 sampan_util::spawn(async move { store.serve_stream(purpose, stream, &peer).await });
             }
             // The store itself refuses former members; they learn of their removal from the refusal.
-            Purpose::Relay => match tunnels.get().cloned() {
+            Purpose::Relay => match tunnels.get().as_deref().cloned() {
                 Some(tunnels) if tunnels.refusal(connection.peer()).is_none() => {
                     sampan_util::spawn(async move { tunnels.serve_relay(stream).await });
                 }
@@ -151,7 +152,7 @@ async fn serve_server(
                 Some(tunnels) => tunnels.serve_content(stream, connection.peer()),
                 None => drop(stream),
             },
-            Purpose::Pod => match tunnels.get().cloned() {
+            Purpose::Pod => match tunnels.get().as_deref().cloned() {
                 Some(tunnels) if tunnels.refusal(connection.peer()).is_none() => {
                     // This side only opens streams; the accepting side limits their number.
                     connection.carry_many();
@@ -160,7 +161,9 @@ async fn serve_server(
                 }
                 _ => drop(stream),
             },
-            Purpose::Control => super::plans::serve(stream, connection.peer(), tunnels.get(), plans),
+            Purpose::Control => {
+                super::plans::serve(stream, connection.peer(), tunnels.get().as_deref(), plans)
+            }
             other => {
                 tracing::debug!(purpose = %other, "a server opened a stream that is not for servers");
             }

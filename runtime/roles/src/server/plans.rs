@@ -114,24 +114,16 @@ impl Group {
                 .map_err(|error| CallError::Remote(chain(&error)));
         }
         let unknown = || CallError::UnknownServer(name.to_owned());
-        let Some(Upstream::Peers(_, servers)) = self.router.upstream() else { return Err(unknown()) };
+        let upstream = self.router.upstream();
+        let Some(Upstream::Peers(_, servers)) = upstream.as_deref() else { return Err(unknown()) };
         let known = servers.view().borrow().servers.clone();
         let server = known.into_iter().find(|server| server.name == name).ok_or_else(unknown)?;
-        let request = request.to_string();
-        // An older server closes each such stream. One that is stopping accepts no second one.
-        for _ in 0..2 {
-            let opened = servers.open(&server, Purpose::Control).await;
-            let mut stream = opened.map_err(CallError::transport)?;
-            if frame::write(&mut stream, &request, MAX_MESSAGE).await.is_err() {
-                continue;
-            }
-            let read = frame::read::<Result<String, String>, _>(&mut stream, MAX_MESSAGE).await;
-            if let Ok(Some(response)) = read {
-                let response = response.map_err(CallError::Remote)?;
-                return serde_json::from_str(&response).map_err(CallError::transport);
-            }
-        }
-        Err(CallError::Unsupported)
+        let mut stream = servers.open(&server, Purpose::Control).await.map_err(CallError::transport)?;
+        frame::write(&mut stream, &request.to_string(), MAX_MESSAGE).await.map_err(CallError::transport)?;
+        let read = frame::read::<Result<String, String>, _>(&mut stream, MAX_MESSAGE).await;
+        // A server that is stopping closes the stream.
+        let response = read.map_err(CallError::transport)?.ok_or(CallError::Timeout)?;
+        serde_json::from_str(&response.map_err(CallError::Remote)?).map_err(CallError::transport)
     }
 }
 
