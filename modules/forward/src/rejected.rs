@@ -223,8 +223,8 @@ impl Retry {
             if reader.take(MAX_LINE_BYTES).read_until(b'\n', &mut line)? == 0 {
                 self.reader = None;
             }
-            let line = String::from_utf8_lossy(&line);
-            let line = line.trim_start_matches('\u{feff}').trim();
+            let (line, _) = sampan_files::decode(&line);
+            let line = line.trim();
             if !line.is_empty() {
                 return Ok(Some(decode(line).unwrap_or_else(|| Subject::Unusable(line.into()))));
             }

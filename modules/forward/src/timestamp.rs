@@ -2,6 +2,7 @@
 
 use jiff::fmt::strtime;
 use jiff::tz::{Offset, TimeZone};
+use sampan_telegraf::layout;
 
 /// A line for each zone, with its name and its POSIX rule.
 const ZONES: &str = include_str!(concat!(env!("OUT_DIR"), "/zones"));
@@ -15,36 +16,6 @@ const NAMED_LAYOUTS: [(&str, &str); 6] = [
     ("RFC822Z", "02 Jan 06 15:04 -0700"),
     ("RubyDate", "Mon Jan 02 15:04:05 -0700 2006"),
     ("ANSIC", "Mon Jan _2 15:04:05 2006"),
-];
-/// The elements of Go's layouts and their directives for `strptime`. The first that fits is taken.
-const ELEMENTS: [(&str, &str); 27] = [
-    ("January", "%B"),
-    ("Jan", "%b"),
-    ("Monday", "%A"),
-    ("Mon", "%a"),
-    ("Z07:00", "%:z"),
-    ("-07:00", "%:z"),
-    ("Z0700", "%z"),
-    ("-0700", "%z"),
-    ("2006", "%Y"),
-    ("_2006", "_%Y"),
-    ("002", "%j"),
-    ("01", "%m"),
-    ("02", "%d"),
-    ("_2", "%e"),
-    ("03", "%I"),
-    ("04", "%M"),
-    ("05", "%S%.f"),
-    ("06", "%y"),
-    ("15", "%H"),
-    ("1", "%m"),
-    ("2", "%d"),
-    ("3", "%I"),
-    ("4", "%M"),
-    ("5", "%S%.f"),
-    ("PM", "%p"),
-    ("pm", "%p"),
-    ("%", "%%"),
 ];
 
 pub enum Format {
@@ -61,7 +32,7 @@ impl Format {
             return Some(Self::Unix(*unit));
         }
         let named = NAMED_LAYOUTS.iter().find(|(name, _)| name.eq_ignore_ascii_case(format));
-        let pattern = pattern(named.map_or(format, |(_, layout)| layout))?;
+        let pattern = layout::pattern(named.map_or(format, |(_, layout)| layout))?;
         Some(Self::Layout { pattern, zone })
     }
 
@@ -80,30 +51,6 @@ pub fn zone(name: &str) -> Option<TimeZone> {
     let mut zones = ZONES.lines().filter_map(|line| line.split_once(' '));
     let (_, rule) = zones.find(|(own, _)| own.eq_ignore_ascii_case(name))?;
     TimeZone::posix(rule).ok()
-}
-
-/// Translates a layout. It must have a whole date, and no abbreviation of a zone.
-fn pattern(layout: &str) -> Option<String> {
-    let mut pattern = String::new();
-    let mut rest = layout;
-    while let Some(next) = rest.chars().next() {
-        let element = ELEMENTS.iter().find_map(|(own, directive)| Some((rest.strip_prefix(own)?, directive)));
-        if let Some((after, directive)) = element {
-            pattern.push_str(directive);
-            rest = after;
-        } else if pattern.ends_with("%.f") && rest.starts_with(['.', ',']) {
-            // Seconds may have a fraction of any length, whatever the layout says.
-            rest = rest.get(1..)?.trim_start_matches(['0', '9']);
-        } else if next.is_ascii_digit() || rest.starts_with("MST") {
-            return None;
-        } else {
-            pattern.push(next);
-            rest = rest.strip_prefix(next)?;
-        }
-    }
-    let has = |directives: &[&str]| directives.iter().any(|directive| pattern.contains(directive));
-    let has_day = has(&["%j"]) || (has(&["%m", "%b", "%B"]) && has(&["%d", "%e"]));
-    (has_day && has(&["%Y", "%y"])).then_some(pattern)
 }
 
 fn by_pattern(text: &str, pattern: &str, zone: &TimeZone) -> Option<i128> {

@@ -104,9 +104,10 @@ impl Source {
                 names.join(", ")
             ));
         };
-        let text: Option<String> = sampan_files::pieces(bytes).collect();
-        text.filter(|text| !text.contains('\0'))
-            .ok_or_else(|| format!("the file {name} is not text in UTF-8"))
+        match sampan_files::decode(bytes) {
+            (text, false) if !text.contains('\0') => Ok(text.into_owned()),
+            _ => Err(format!("the file {name} is not text in UTF-8")),
+        }
     }
 
     /// A piece of a project's file.

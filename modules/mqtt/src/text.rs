@@ -6,14 +6,8 @@ pub const INVALID: char = '\0';
 /// The text of a file in UTF-8 or UTF-16, with [`INVALID`] for invalid bytes. Only comments may have those, so a parser
 /// must [`check`] all else.
 pub fn decode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for piece in sampan_files::pieces(bytes) {
-        match piece {
-            Some(valid) => text += &valid,
-            None => text.push(INVALID),
-        }
-    }
-    text
+    let (text, is_malformed) = sampan_files::decode(bytes);
+    if is_malformed { text.replace(char::REPLACEMENT_CHARACTER, "\0") } else { text.into_owned() }
 }
 
 /// Refuses a part of a line that had invalid bytes. The error does not quote it, since it may be a password.

@@ -169,7 +169,9 @@ fn scalar_json(scalar: &Scalar, layout: &str) -> Result<Json, &'static str> {
         Scalar::Float(value) => finite(value.to_string().parse().unwrap_or(f64::NAN)),
         Scalar::Double(value) => finite(*value),
         Scalar::Text(text) => Ok(text.as_str().into()),
-        Scalar::Time(ticks) => Ok(time::format(*ticks, layout).into()),
+        Scalar::Time(ticks) => {
+            time::format(*ticks, layout).map(Json::from).or(Err("the time does not fit its layout"))
+        }
         Scalar::Unsupported(why) => Err(why),
     }
 }

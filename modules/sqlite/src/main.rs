@@ -152,9 +152,8 @@ fn open(database: &str, script: &str) -> Result<Connection, Failure> {
         read => read.map_err(|error| failed(&error))?,
     };
     // A script that stops halfway leaves the database empty, unless it has transactions of its own, as dumps do.
-    let text = text.trim_start_matches('\u{feff}');
     let has_transactions = text.lines().any(|line| line.trim().to_ascii_uppercase().starts_with("COMMIT"));
-    let batch = if has_transactions { text.to_owned() } else { format!("BEGIN;\n{text}\n;COMMIT;") };
+    let batch = if has_transactions { text } else { format!("BEGIN;\n{text}\n;COMMIT;") };
     connection.execute_batch(&batch).map_err(|error| failed(&error))?;
     Ok(connection)
 }

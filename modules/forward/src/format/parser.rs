@@ -45,6 +45,6 @@ impl Limit {
 
 /// A payload without a byte order mark, and without the spaces and null bytes around it.
 pub(super) fn text(payload: &[u8]) -> Result<&str, String> {
-    let text = str::from_utf8(payload).map_err(|_| "it is not UTF-8")?;
-    Ok(text.trim_start_matches('\u{feff}').trim_matches('\0').trim())
+    let text = sampan_files::utf8(payload).ok_or("it is not UTF-8")?;
+    Ok(text.trim_matches('\0').trim())
 }

@@ -171,8 +171,7 @@ impl Pipeline {
 
     /// A message's text, if the memory can hold its readings.
     fn text<'a>(&self, message: &'a Message, topic: &Topic<'_>) -> Result<&'a str, &'static str> {
-        let text = str::from_utf8(&message.payload).map_err(|_| "it is not UTF-8")?;
-        let text = text.trim_start_matches('\u{feff}').trim_ascii_start();
+        let text = sampan_files::utf8(&message.payload).ok_or("it is not UTF-8")?.trim_ascii_start();
         let count = |wanted| text.bytes().filter(|byte| *byte == wanted).count();
         let readings = count(if text.starts_with(['{', '[']) { b'{' } else { b'\n' });
         let bytes = readings.saturating_mul(READING_BYTES + topic.bytes()).saturating_add(text.len());

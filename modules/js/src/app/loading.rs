@@ -86,7 +86,7 @@ impl App {
         if self.limits.mode == Mode::Project && !exports.has_handlers() {
             exports.check_job()?;
         }
-        // Version 0.5 ran scripts with such an export, so only an edit that brings one into a running script is refused.
+        // Such a script works in part. That is better than none, but worse than a valid one, whose subscriptions it would end.
         if let Err(mistake) = exports.check_spelling()
             && self.versions.current.is_some()
             && self.exports.check_spelling().is_ok()

@@ -11,7 +11,7 @@ use super::{Device, Map, fields, input};
 pub fn parse(files: &Files, variables: Variables<'_>, budget: &Budget) -> Result<Map> {
     let mut map = config::read(files, variables, budget, |document| {
         let defaults = document.defaults()?;
-        // Maps that version 0.5 has run may have a misspelt section.
+        // A map with a misspelt section works in part.
         let inputs = document.exact_plugins("inputs", "modbus")?;
         let misspelling = document.check_spelling("inputs", "modbus").err();
         let Ignored { warnings, misplaced } = document.ignored_by_poller();

@@ -1,7 +1,7 @@
 //! Chooses a bridge's client ID at the remote broker, for a file without `remote_clientid`. Pure.
 //!
 //! Mosquitto puts the host's name into it, so that one file serves many sites. A pod's name changes, so here the ID belongs
-//! to the log. It is stored as the user of the bridge's session, which versions up to 0.6 leave empty and ignore.
+//! to the log. It is stored as the user of the bridge's session.
 
 use sha2::{Digest as _, Sha256};
 

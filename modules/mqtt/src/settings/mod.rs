@@ -200,7 +200,7 @@ impl Loader {
         (self.check)(&config)?;
         let report = Report { warnings: parser.warnings, errors: Vec::new(), faults: parser.faults };
         let mut draft = Draft { demand, report, contents: parser.files.seen };
-        // Version 0.5 only warned of unknown options, so they must not stop a broker that has run with them.
+        // A file with a misspelt option works in part. That is better than no broker, but it replaces no valid file.
         for (name, mistake) in parser.misspelt {
             if !self.do_without(&mut draft, &format!("option {name}")) {
                 return Err(mistake);
@@ -227,7 +227,7 @@ impl Loader {
         {
             return Err(error.clone());
         }
-        // Version 0.5 ignored WebSocket listeners, so their mistakes must not stop a broker that has run with them.
+        // So does one with a mistake in a WebSocket listener, beside a listener that works.
         for (port, why) in closed {
             if config.listeners.is_empty() || !self.do_without(&mut draft, &format!("websocket {port}")) {
                 return Err(format!("listener {port}: {why}"));

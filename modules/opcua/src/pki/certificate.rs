@@ -34,9 +34,7 @@ struct Parts {
 
 /// The labels and contents of the blocks of a PEM file. Text around them and the kind of line ends do not matter.
 pub(super) fn pem_blocks(file: &[u8]) -> Vec<(String, Vec<u8>)> {
-    // Without its zeros, ASCII in UTF-16 is ASCII.
-    let text: String =
-        file.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect();
+    let (text, _) = sampan_files::decode(file);
     let block = |rest: &str| {
         let (label, rest) = rest.split_once("-----")?;
         let (content, _) = rest.split_once("-----END ")?;

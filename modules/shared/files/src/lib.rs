@@ -7,4 +7,4 @@ mod text;
 
 pub use self::backup::{Backup, Policy};
 pub use self::mounted::{CHECK_INTERVAL, Entry, MAX_BYTES, Stamp, read};
-pub use self::text::pieces;
+pub use self::text::{decode, utf8};

@@ -2,36 +2,18 @@
 
 use std::borrow::Cow;
 
-/// The text of a file in UTF-8 or, with a byte order mark, UTF-16, with `None` in place of invalid bytes.
-///
-/// A piece ends only with a line or before invalid bytes. The file is not copied as a whole.
-pub fn pieces(bytes: &[u8]) -> Box<dyn Iterator<Item = Option<Cow<'_, str>>> + '_> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => Box::new(utf16(rest, u16::from_le_bytes)),
-        [0xfe, 0xff, rest @ ..] => Box::new(utf16(rest, u16::from_be_bytes)),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => Box::new(rest.utf8_chunks().flat_map(|chunk| {
-            let invalid = (!chunk.invalid().is_empty()).then_some(None);
-            [Some(chunk.valid().into())].into_iter().chain(invalid)
-        })),
-    }
+/// The text of bytes in UTF-8 or, with a byte order mark, UTF-16, and whether U+FFFD stands for invalid bytes in it.
+pub fn decode(bytes: &[u8]) -> (Cow<'_, str>, bool) {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    (text, is_malformed)
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> impl Iterator<Item = Option<Cow<'_, str>>> {
-    let (pairs, odd) = bytes.as_chunks();
-    // A tool that knows no UTF-16 may have appended a line break. Any other odd byte is half a character.
-    let cut = (!odd.trim_ascii().is_empty()).then_some(None);
-    let mut characters =
-        char::decode_utf16(pairs.iter().copied().map(unit)).map(Result::ok).chain(cut).peekable();
-    std::iter::from_fn(move || {
-        let Some(first) = characters.next()? else { return Some(None) };
-        let mut line = String::from(first);
-        while !line.ends_with('\n')
-            && let Some(character) = characters.next_if(Option::is_some)
-        {
-            line.extend(character);
-        }
-        Some(Some(line.into()))
-    })
+/// The same without a copy, which only valid UTF-8 allows.
+pub fn utf8(bytes: &[u8]) -> Option<&str> {
+    match decode(bytes) {
+        (Cow::Borrowed(text), false) => Some(text),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -40,15 +22,15 @@ mod tests {
 
     #[test]
     fn invalid_bytes_cost_no_valid_ones() {
-        for (bytes, expected) in [
-            (&b"\xef\xbb\xbf1\xc2\xb0"[..], "1°"),
-            (b"1\xe4\n2", "1|?|\n2"),
-            (b"\xff\xfe1\0\n\0\xb0\0\n", "1\n|°"),
-            (b"\xfe\xff\x001\xd8\0\0\n", "1|?|\n"),
-            (b"\xff\xfe1\x002", "1|?"),
+        for (bytes, text, is_malformed, is_utf8) in [
+            (&b"\xef\xbb\xbf1\xc2\xb0"[..], "1°", false, true),
+            (b"", "", false, true),
+            (b"1\xe4\n2", "1\u{fffd}\n2", true, false),
+            (b"\xff\xfe1\0\n\0\xb0\0", "1\n°", false, false),
+            (b"\xfe\xff\x001\xd8\0\0\n", "1\u{fffd}\n", true, false),
         ] {
-            let pieces: Vec<_> = pieces(bytes).map(|piece| piece.unwrap_or("?".into())).collect();
-            assert_eq!(pieces.join("|"), expected);
+            assert_eq!(decode(bytes), (text.into(), is_malformed));
+            assert_eq!(utf8(bytes), is_utf8.then_some(text));
         }
     }
 }

@@ -7,6 +7,7 @@ pub mod config;
 pub mod health;
 mod image;
 mod latest;
+pub mod layout;
 mod reading;
 pub mod requests;
 mod retained;

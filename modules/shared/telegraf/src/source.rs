@@ -62,8 +62,8 @@ impl<T> Source<T> {
         })
     }
 
-    /// Names the mistakes with which version 0.5 has run. An edit that brings one in is invalid. Files that have had one
-    /// before, or for which there is no other version, run with a [problem](Self::problem) that stops no Release.
+    /// Names the mistakes with which files work in part. Such files replace no valid version, since readings would be lost.
+    /// Without a valid version they run, with a [problem](Self::problem) that stops no Release.
     pub fn tolerating(self, find_mistake: fn(&T) -> Option<String>) -> Self {
         Self { find_mistake, ..self }
     }

@@ -34,6 +34,8 @@ pub struct Client {
     started: Instant,
     acknowledge: Acknowledge,
     negotiates_version: bool,
+    /// Whether the last connection had MQTT 5.
+    had_v5: bool,
     /// The message of the last [`Event::Message`].
     delivery: Delivery,
     write_delay: Duration,
@@ -69,6 +71,7 @@ impl Client {
             started: Instant::now(),
             acknowledge: Acknowledge::Automatically,
             negotiates_version: false,
+            had_v5: false,
             write_delay: Duration::ZERO,
             write_at: None,
         })
@@ -331,6 +334,7 @@ impl Client {
         loop {
             match self.step(Wait { time: deadline.left(), ..wait }) {
                 Ok(None) if !deadline.passed() && !is_over(self) => {}
+                Ok(Some(Event::Connected)) if self.tries_v5_again() => {}
                 Ok(event) => {
                     self.record(event.as_ref());
                     return event;
@@ -368,6 +372,18 @@ impl Client {
             self.state = State::Paused(Deadline::after(Duration::ZERO));
         }
         falls_back
+    }
+
+    /// Ends a new connection of MQTT 3.1.1 if the last one had MQTT 5. The attempt with that version may have failed only
+    /// because the link was still cut.
+    fn tries_v5_again(&mut self) -> bool {
+        let has_v5 = self.version() == Version::V5;
+        let tries_again = std::mem::replace(&mut self.had_v5, has_v5) && !has_v5;
+        if tries_again {
+            self.reconnect();
+            self.session.options.version = Version::V5;
+        }
+        tries_again
     }
 
     fn pause(&mut self) {

@@ -328,6 +328,29 @@ fn a_client_that_negotiates_speaks_the_newest_version_that_the_broker_accepts() 
 }
 
 #[test]
+fn a_link_that_returns_between_the_two_attempts_does_not_cost_mqtt_5() {
+    let broker = Broker::new(61);
+    let listener = TcpListener::bind((broker.host.as_str(), broker.port)).unwrap();
+    let accepting = std::thread::spawn(move || {
+        let (v5, v311): (&[u8], &[u8]) = (&[0x20, 3, 0, 0, 0], &[0x20, 2, 0, 0]);
+        [v5, &[], v311, v5].map(|response| {
+            let (mut stream, mut connect) = (listener.accept().unwrap().0, [0; 9]);
+            stream.read_exact(&mut connect).unwrap();
+            stream.write_all(response).unwrap();
+            // Without a response, the connection ends as one through a cut link does.
+            (connect[8], (!response.is_empty()).then_some(stream))
+        })
+    });
+    let mut client = Client::open(broker.options(Version::V5)).unwrap();
+    client.negotiate_version();
+    until(&mut client, "Connected");
+    client.reconnect();
+    until(&mut client, "Connected");
+    assert_eq!(client.version(), Version::V5);
+    assert_eq!(accepting.join().unwrap().map(|(level, _)| level), [5, 5, 4, 5]);
+}
+
+#[test]
 fn with_a_write_delay_only_unacknowledged_messages_reach_the_disk() {
     let mut broker = Broker::new(40);
     let (options, message) = (broker.options(Version::V5), Message::new("out/a", "1"));

@@ -10,12 +10,10 @@ const MAX_DEPTH: usize = 10;
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The text of a file in UTF-8 or, with a byte order mark, UTF-16, without its comments. Invalid bytes are replaced:
-/// comments may have them. The file is not copied as a whole.
+/// comments may have them.
 pub fn decode(bytes: &[u8], budget: &Budget) -> Result<String> {
     let mut scanner = Scanner::new(budget, None);
-    for piece in sampan_files::pieces(bytes) {
-        scanner.scan(piece.as_deref().unwrap_or("\u{fffd}"))?;
-    }
+    scanner.scan(&sampan_files::decode(bytes).0)?;
     Ok(scanner.output)
 }
 
