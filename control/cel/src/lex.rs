@@ -8,7 +8,8 @@ use super::syntax_error::SyntaxError;
 /// A token.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {
-    Int(i64),
+    /// Without its sign, which the parser adds.
+    Int(u64),
     Uint(u64),
     Double(f64),
     String(String),
@@ -39,7 +40,7 @@ pub(super) fn lex(text: &str) -> Result<Vec<(usize, Token)>, (usize, SyntaxError
             continue;
         }
         let token = match c {
-            '"' | '\'' => string(&mut rest, here, false).map(Token::String),
+            '"' | '\'' => string(&mut rest, here, false, false),
             'r' | 'R' | 'b' | 'B' if is_prefix(here) => prefixed(&mut rest, here),
             c if c.is_ascii_alphabetic() || c == '_' => {
                 let mut name = String::new();
@@ -84,47 +85,54 @@ fn prefixed(rest: &mut Cursor<'_>, here: &str) -> Result<Token, SyntaxError> {
         bytes |= letter.eq_ignore_ascii_case(&'b');
         skipped += 1;
     }
-    let text = string(rest, here.get(skipped..).unwrap_or_default(), raw)?;
-    Ok(if bytes { Token::Bytes(text.into_bytes()) } else { Token::String(text) })
+    string(rest, here.get(skipped..).unwrap_or_default(), raw, bytes)
 }
 
-/// Reads a quoted or triple-quoted string.
-fn string(rest: &mut Cursor<'_>, here: &str, raw: bool) -> Result<String, SyntaxError> {
+/// Reads a quoted or triple-quoted literal of a string, or of bytes.
+fn string(rest: &mut Cursor<'_>, here: &str, raw: bool, is_bytes: bool) -> Result<Token, SyntaxError> {
     let Some((_, quote)) = rest.next() else { return Err(SyntaxError::ExpectedString) };
     let triple = here.starts_with(&quote.to_string().repeat(3));
     if triple {
         rest.next();
         rest.next();
     }
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     loop {
-        match rest.next() {
+        let character = match rest.next() {
             None => return Err(SyntaxError::UnterminatedString),
-            Some((_, '\n')) if !triple => {
-                return Err(SyntaxError::NewlineInString);
+            Some((_, '\n')) if !triple => return Err(SyntaxError::NewlineInString),
+            Some((_, c)) if c == quote && !triple => break,
+            Some((_, c)) if c == quote && rest.clone().take(2).map(|(_, c)| c).eq([quote; 2]) => {
+                rest.nth(1);
+                break;
             }
-            Some((_, c)) if c == quote => {
-                if !triple {
-                    return Ok(text);
-                }
-                let mut ahead = rest.clone();
-                if ahead.next().is_some_and(|(_, c)| c == quote)
-                    && ahead.next().is_some_and(|(_, c)| c == quote)
+            Some((_, '\\')) if !raw => {
+                let is_code_point = rest.peek().is_some_and(|(_, c)| matches!(c, 'u' | 'U'));
+                let character = escaped(rest)?;
+                if is_bytes
+                    && !is_code_point
+                    && let Ok(byte) = u8::try_from(character)
                 {
-                    rest.next();
-                    rest.next();
-                    return Ok(text);
+                    bytes.push(byte);
+                    continue;
                 }
-                text.push(c);
+                character
             }
-            Some((_, '\\')) if !raw => text.push(escaped(rest)?),
-            Some((_, c)) => text.push(c),
-        }
+            Some((_, c)) => c,
+        };
+        bytes.extend(character.encode_utf8(&mut [0; 4]).bytes());
     }
+    Ok(if is_bytes {
+        Token::Bytes(bytes)
+    } else {
+        Token::String(String::from_utf8_lossy(&bytes).into_owned())
+    })
 }
 
 fn escaped(rest: &mut Cursor<'_>) -> Result<char, SyntaxError> {
-    let Some((_, c)) = rest.next() else { return Err(SyntaxError::UnterminatedString) };
+    let Some(&(_, c)) = rest.peek() else { return Err(SyntaxError::UnterminatedString) };
+    // An octal escape has no letter before its digits.
+    rest.next_if(|_| !matches!(c, '0'..='3'));
     let mut code = |digits: usize, radix: u32| {
         let mut code = String::new();
         while code.len() < digits
@@ -144,6 +152,7 @@ fn escaped(rest: &mut Cursor<'_>) -> Result<char, SyntaxError> {
         'r' => Ok('\r'),
         't' => Ok('\t'),
         'v' => Ok('\u{b}'),
+        '0'..='3' => code(3, 8),
         'x' | 'X' => code(2, 16),
         'u' => code(4, 16),
         'U' => code(8, 16),
@@ -187,5 +196,5 @@ fn number(rest: &mut Cursor<'_>) -> Result<Token, SyntaxError> {
     if rest.next_if(|(_, c)| matches!(c, 'u' | 'U')).is_some() {
         return u64::from_str_radix(digits, radix).map(Token::Uint).map_err(|_| wrong());
     }
-    i64::from_str_radix(digits, radix).map(Token::Int).map_err(|_| wrong())
+    u64::from_str_radix(digits, radix).map(Token::Int).map_err(|_| wrong())
 }

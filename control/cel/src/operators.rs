@@ -174,9 +174,9 @@ fn add<'a>(left: &Val<'a>, right: &Val<'a>) -> Outcome<'a> {
         (Val::Bytes(a), Val::Bytes(b)) => Ok(Val::Bytes(Cow::Owned([&**a, &**b].concat()))),
         (Val::List(a), Val::List(b)) => Ok(Val::list(a.iter().chain(b.iter()).collect())),
         (Val::Time(at), Val::Duration(by)) | (Val::Duration(by), Val::Time(at)) => {
-            at.checked_add(*by).map(Val::Time).map_err(|_| EvalError::new("timestamp overflow"))
+            Val::time(at.checked_add(*by).ok())
         }
-        (Val::Duration(a), Val::Duration(b)) => a.checked_add(*b).map(Val::Duration).ok_or_else(overflow),
+        (Val::Duration(a), Val::Duration(b)) => Val::duration(a.checked_add(*b)),
         _ => match (number(left), number(right)) {
             (Some(a), Some(b)) => Ok(Val::Double(a + b)),
             _ => Err(EvalError::no_overload()),
@@ -188,11 +188,9 @@ fn subtract<'a>(left: &Val<'a>, right: &Val<'a>) -> Outcome<'a> {
     match (left, right) {
         (Val::Int(a), Val::Int(b)) => a.checked_sub(*b).map(Val::Int).ok_or_else(overflow),
         (Val::Uint(a), Val::Uint(b)) => a.checked_sub(*b).map(Val::Uint).ok_or_else(overflow),
-        (Val::Time(a), Val::Time(b)) => Ok(Val::Duration(a.duration_since(*b))),
-        (Val::Time(at), Val::Duration(by)) => {
-            at.checked_sub(*by).map(Val::Time).map_err(|_| EvalError::new("timestamp overflow"))
-        }
-        (Val::Duration(a), Val::Duration(b)) => a.checked_sub(*b).map(Val::Duration).ok_or_else(overflow),
+        (Val::Time(a), Val::Time(b)) => Val::duration(Some(a.duration_since(*b))),
+        (Val::Time(at), Val::Duration(by)) => Val::time(at.checked_sub(*by).ok()),
+        (Val::Duration(a), Val::Duration(b)) => Val::duration(a.checked_sub(*b)),
         _ => match (number(left), number(right)) {
             (Some(a), Some(b)) => Ok(Val::Double(a - b)),
             _ => Err(EvalError::no_overload()),

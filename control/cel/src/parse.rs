@@ -313,16 +313,25 @@ impl Parser {
         let expr = if self.accept("!") {
             Expr::Not(Box::new(self.unary()?))
         } else if self.accept("-") {
-            match self.unary()? {
-                Expr::Int(number) => Expr::Int(-number),
-                Expr::Double(number) => Expr::Double(-number),
-                other => Expr::Negate(Box::new(other)),
-            }
+            self.negated()?
         } else {
             self.member()?
         };
         self.depth -= 1;
         Ok(expr)
+    }
+
+    fn negated(&mut self) -> Parsed {
+        // The smallest integer has no positive counterpart.
+        if *self.peek() == Token::Int(i64::MIN.unsigned_abs()) {
+            self.next += 1;
+            return Ok(Expr::Int(i64::MIN));
+        }
+        Ok(match self.unary()? {
+            Expr::Int(number) if number != i64::MIN => Expr::Int(-number),
+            Expr::Double(number) => Expr::Double(-number),
+            other => Expr::Negate(Box::new(other)),
+        })
     }
 
     fn member(&mut self) -> Parsed {
@@ -387,7 +396,10 @@ impl Parser {
         }
         self.accept(".");
         match self.take() {
-            Token::Int(number) => Ok(Expr::Int(number)),
+            Token::Int(number) => number.try_into().map(Expr::Int).map_err(|_| {
+                self.next -= 1;
+                SyntaxError::InvalidNumber(number.to_string())
+            }),
             Token::Uint(number) => Ok(Expr::Uint(number)),
             Token::Double(number) => Ok(Expr::Double(number)),
             Token::String(text) => Ok(Expr::String(text.into())),

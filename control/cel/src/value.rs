@@ -83,6 +83,18 @@ pub enum Fields<'a> {
 }
 
 impl<'a> Val<'a> {
+    /// A timestamp, unless its computation has overflowed. CEL's begin with the year 1.
+    pub(crate) fn time(at: Option<Timestamp>) -> Result<Self, EvalError> {
+        let at = at.filter(|at| *at >= Timestamp::constant(-62_135_596_800, 0));
+        at.map(Self::Time).ok_or_else(|| EvalError::new("timestamp overflow"))
+    }
+
+    /// A duration, unless its computation has overflowed. As in Go, its nanoseconds must fit 64 bits.
+    pub(crate) fn duration(length: Option<SignedDuration>) -> Result<Self, EvalError> {
+        let length = length.filter(|length| i64::try_from(length.as_nanos()).is_ok());
+        length.map(Self::Duration).ok_or_else(|| EvalError::new("integer overflow"))
+    }
+
     /// A value of an object, typed as its schema says.
     pub fn of(value: &'a Value, schema: Option<&'a Schema>) -> Self {
         match value {

@@ -9,7 +9,6 @@ use crate::eval::EvalError;
 use crate::operators::{compare, number};
 use crate::value::Val;
 use sampan_api::quantity::Quantity;
-use sampan_api::time;
 
 pub(super) const NAMES: &[&str] = &[
     "add",
@@ -212,7 +211,7 @@ pub(crate) fn string(value: &Val<'_>) -> Option<String> {
         Val::Uint(number) => number.to_string(),
         Val::Double(number) => number.to_string(),
         Val::Bytes(bytes) => String::from_utf8(bytes.to_vec()).ok()?,
-        Val::Time(at) => time::format_seconds(*at),
+        Val::Time(at) => at.to_string(),
         Val::Duration(length) => format!("{}s", length.as_secs_f64()),
         Val::Quantity(amount) => amount.to_string(),
         Val::Address(address) => address.to_string(),

@@ -88,8 +88,21 @@ pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'
                 None => return Err(bounds(*at)),
             }
         }
-        ("indexOf" | "lastIndexOf", [Val::String(text), Val::String(part)]) => {
-            let found = if name == "indexOf" { text.find(&**part) } else { text.rfind(&**part) };
+        ("indexOf" | "lastIndexOf", [Val::String(text), Val::String(part), rest @ ..]) => {
+            let is_first = name == "indexOf";
+            let offset = match rest {
+                [] if is_first => 0,
+                [] => text.len(),
+                [Val::Int(offset)] => byte_offset(text, *offset).ok_or_else(|| bounds(*offset))?,
+                _ => return Ok(None),
+            };
+            // A match begins at the offset at the earliest, or else at the latest.
+            let found = if is_first {
+                text.get(offset..).and_then(|after| after.find(&**part)).map(|at| offset + at)
+            } else {
+                text.get(..text.floor_char_boundary(offset + part.len()))
+                    .and_then(|before| before.rfind(&**part))
+            };
             let before = found.and_then(|at| text.get(..at));
             before.map_or(Val::Int(-1), |before| length(before.chars().count()))
         }
@@ -176,20 +189,50 @@ fn format(pattern: &str, items: &Items<'_>) -> Result<String, EvalError> {
         let places = precision.parse().map_or(6, |places: u8| places.into());
         let shown = match (rest.next(), &item) {
             (Some('s'), item) => show(item),
+            (Some('d' | 'e' | 'f'), Val::Double(number)) if !number.is_finite() => show(&item),
             (Some('d'), Val::Int(_) | Val::Uint(_)) => string(&item),
             (Some('f'), item) => number(item).map(|number| format!("{number:.places$}")),
-            (Some('e'), item) => number(item).map(|number| format!("{number:.places$e}")),
-            (Some('x'), Val::Int(number)) => Some(format!("{number:x}")),
-            (Some('X'), Val::Int(number)) => Some(format!("{number:X}")),
-            (Some('b'), Val::Int(number)) => Some(format!("{number:b}")),
-            (Some('o'), Val::Int(number)) => Some(format!("{number:o}")),
-            _ => None,
+            (Some('e'), item) => number(item).and_then(|number| scientific(number, places)),
+            (Some('X'), item) => digits('x', item).map(|digits| digits.to_uppercase()),
+            (Some(clause), item) => digits(clause, item),
+            (None, _) => None,
         };
         out.push_str(
             &shown.ok_or_else(|| EvalError::new("format argument is not valid for its formatting clause"))?,
         );
     }
     Ok(out)
+}
+
+/// The exponent has a sign and at least two digits.
+fn scientific(number: f64, places: usize) -> Option<String> {
+    let text = format!("{number:.places$e}");
+    let (mantissa, exponent) = text.split_once('e')?;
+    Some(format!("{mantissa}e{:+03}", exponent.parse::<i32>().ok()?))
+}
+
+/// Formats a value as `%b`, `%o` or `%x` does.
+fn digits(clause: char, value: &Val<'_>) -> Option<String> {
+    let hex = |bytes: &[u8]| Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat();
+    let (sign, number) = match (clause, value) {
+        (_, Val::Int(number)) => (if *number < 0 { "-" } else { "" }, number.unsigned_abs()),
+        (_, Val::Uint(number)) => ("", *number),
+        ('b', Val::Bool(flag)) => ("", u64::from(*flag)),
+        ('x', Val::String(text)) => return Some(hex(text.as_bytes())),
+        ('x', Val::Bytes(bytes)) => return Some(hex(bytes)),
+        _ => return None,
+    };
+    match clause {
+        'b' => Some(format!("{sign}{number:b}")),
+        'o' => Some(format!("{sign}{number:o}")),
+        'x' => Some(format!("{sign}{number:x}")),
+        _ => None,
+    }
+}
+
+/// Where the character with this index begins. The end of the text counts as one.
+fn byte_offset(text: &str, index: i64) -> Option<usize> {
+    text.char_indices().map(|(at, _)| at).chain([text.len()]).nth(index.try_into().ok()?)
 }
 
 /// Formats any value as `%s` does.
@@ -200,11 +243,13 @@ fn show(value: &Val<'_>) -> Option<String> {
             Some(format!("[{}]", shown?.join(", ")))
         }
         Val::Map(fields) => {
-            let entry =
-                |(key, value): (Val<'_>, Val<'_>)| Some(format!("{}: {}", show(&key)?, show(&value)?));
-            let shown: Option<Vec<String>> = fields.iter().map(entry).collect();
-            Some(format!("{{{}}}", shown?.join(", ")))
+            let entries = fields.iter().map(|(key, value)| show(&key).zip(show(&value)));
+            let mut entries: Vec<_> = entries.collect::<Option<_>>()?;
+            entries.sort();
+            let shown = Vec::from_iter(entries.iter().map(|(key, value)| format!("{key}: {value}")));
+            Some(format!("{{{}}}", shown.join(", ")))
         }
+        Val::Double(number) if number.is_infinite() => Some(number.to_string().replace("inf", "Infinity")),
         Val::Null => Some("null".to_owned()),
         value => string(value),
     }

@@ -25,27 +25,22 @@ pub(super) const NAMES: &[&str] = &[
 pub(super) fn call<'a>(name: &str, arguments: &[Val<'a>]) -> Result<Option<Val<'a>>, EvalError> {
     Ok(match (name, arguments) {
         ("timestamp", [Val::String(text)]) => {
-            let parsed = time::parse(text);
-            Some(Val::Time(
-                parsed.ok_or_else(|| EvalError::new("type conversion error from 'string' to 'timestamp'"))?,
-            ))
+            let invalid = || EvalError::new("type conversion error from 'string' to 'timestamp'");
+            Some(Val::time(Some(time::parse(text).ok_or_else(invalid)?))?)
         }
-        ("timestamp", [Val::Int(seconds)]) => {
-            let at = Timestamp::from_second(*seconds).map_err(|_| EvalError::new("timestamp overflow"));
-            Some(Val::Time(at?))
-        }
+        ("timestamp", [Val::Int(seconds)]) => Some(Val::time(Timestamp::from_second(*seconds).ok())?),
         ("timestamp", [Val::Time(at)]) => Some(Val::Time(*at)),
         ("duration", [Val::String(text)]) => {
-            let parsed = duration::parse_go(text);
-            Some(Val::Duration(
-                parsed.ok_or_else(|| EvalError::new("type conversion error from 'string' to 'duration'"))?,
-            ))
+            let invalid = || EvalError::new("type conversion error from 'string' to 'duration'");
+            Some(Val::duration(Some(duration::parse_go(text).ok_or_else(invalid)?))?)
         }
         ("duration", [Val::Duration(length)]) => Some(Val::Duration(*length)),
         (name, [Val::Time(at)]) => part(name, *at, TimeZone::UTC).map(Val::Int),
         (name, [Val::Time(at), Val::String(zone)]) => {
+            let offset = |text: &str| jiff::fmt::temporal::DateTimeParser::new().parse_time_zone(text).ok();
             let zone = sampan_api::cron::time_zone(zone)
-                .or_else(|| jiff::fmt::temporal::DateTimeParser::new().parse_time_zone(&**zone).ok())
+                .or_else(|| offset(zone))
+                .or_else(|| offset(&format!("+{zone}")))
                 .ok_or_else(|| EvalError::new(format!("unknown time zone {zone}")))?;
             part(name, *at, zone).map(Val::Int)
         }

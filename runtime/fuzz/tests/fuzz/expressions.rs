@@ -126,7 +126,7 @@ fn variables() {
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": text}});
         drop((sampan_bundle::expand(text), sampan_bundle::inspect(&object)));
         drop(sampan_bundle::escape_literals(&mut object.clone()));
-        sampan_kubelet::env::expand(text, |name| values.get(name).cloned());
+        drop(sampan_kubelet::env::expand(text, &mut { 1 << 20 }, |name| values.get(name).cloned()));
         Substitution::Always.render(vec![object], Some(&values)).is_ok()
     });
 }
