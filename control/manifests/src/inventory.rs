@@ -18,7 +18,7 @@ const LABEL: &str = "sampan.dev/applied-manifests";
 const CONFINED_LABEL: &str = "sampan.dev/applied-in-namespace";
 /// The key of a ConfigMap's data that contains the record.
 const KEY: &str = "files";
-/// The key with the objects that pruning has kept. Version 0.4 does not read it, so it would not delete them either.
+/// The key with the objects that pruning has kept.
 const KEPT_KEY: &str = "kept";
 
 /// The objects of each file.

@@ -29,7 +29,7 @@ pub use documents::{Location, Manifest, ManifestError, read_one, without_empty_d
 pub use duplicates::duplicates;
 pub use files::{Loaded, load};
 pub use footprint::ManifestFootprint;
-pub use images::container_images;
+pub use images::{container_images, visit_image_volumes};
 pub use inventory::{Applied, Inventory, superfluous, union};
 pub use order::{rank, sort};
 pub use outline::escape_like_go;

@@ -41,10 +41,8 @@ pub(crate) async fn report(connection: &Connection, directory: &Path) -> Result<
 /// What the status of the response means; `None` if there was no response.
 fn check_status(status: Option<StatusCode>, server: &str) -> Result<(), UnusableServer> {
     match status {
-        // A server of version 0.5 forbids the request, and none can judge a report that it cannot read.
-        Some(
-            StatusCode::NO_CONTENT | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST,
-        ) => Ok(()),
+        // No server can judge a report that it cannot read.
+        Some(StatusCode::NO_CONTENT | StatusCode::BAD_REQUEST) => Ok(()),
         Some(StatusCode::CONFLICT) => Err(UnusableServer::Outdated(server.to_owned())),
         _ => Err(UnusableServer::NoQuorum(server.to_owned())),
     }
@@ -57,7 +55,7 @@ mod tests {
     #[test]
     fn a_server_that_gives_no_verdict_is_used_only_if_it_cannot_give_one() {
         let check = |code: u16| check_status(StatusCode::from_u16(code).ok(), "s");
-        assert!([204, 400, 403, 404].into_iter().all(|code| check(code).is_ok()));
+        assert!([204, 400].into_iter().all(|code| check(code).is_ok()));
         assert!(matches!(check(409), Err(UnusableServer::Outdated(_))));
         assert!(
             [0, 429, 500, 503].into_iter().all(|code| check(code).is_err_and(|error| error.is_transient()))

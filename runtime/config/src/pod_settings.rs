@@ -107,6 +107,13 @@ pub fn own_memory(mode: Mode) -> u64 {
     reserved_memory(mode, sampan_resources::memory().total)
 }
 
+/// The memory that a server with `total` bytes has for pods, with the default settings.
+pub fn memory_for_pods(total: u64) -> u64 {
+    let reserved =
+        Reserved::total(Reserved::default(), Reserved::default(), reserved_memory(Mode::Server, total));
+    reserved.allocatable_memory(total, &Eviction::default())
+}
+
 /// Whether pods get memory that sampan's own code would need.
 fn is_cramped(mode: Mode, total: u64) -> bool {
     total > 0 && reserved_memory(mode, total) < needed_memory(mode, total, CodeCache::Whole)

@@ -16,7 +16,6 @@ use sampan_ingress::Ports;
 use sampan_network::{Cidrs, Family, ProxyMode};
 use sampan_scheduler::Profiles;
 use sampan_store::Level;
-use sampan_transport::ProtocolRange;
 use sampan_wasm::CustomInterfaces;
 use sampan_wasm::artifact::Compiler;
 
@@ -93,8 +92,6 @@ pub struct NodeSettings {
     pub metered: bool,
     /// The data plan in the flags.
     pub data_plan: sampan_meter::Plan,
-    /// The level of `--emulated-version`.
-    emulated: Option<Level>,
     /// A level, or a filter in the syntax of `RUST_LOG`.
     pub log_level: String,
     /// The limits of the OTLP export.
@@ -110,11 +107,6 @@ pub struct NodeSettings {
 }
 
 impl NodeSettings {
-    /// The protocol versions for connections to other machines; an emulated version has that of its level.
-    pub fn protocols(&self) -> ProtocolRange {
-        self.emulated.map_or_else(ProtocolRange::default, |level| ProtocolRange::upto(level.number().into()))
-    }
-
     fn new(mode: Mode, args: NodeArgs) -> Result<Self, CommandError> {
         if args.container_runtime_endpoint.as_deref().is_some_and(|endpoint| endpoint != "none") {
             LINUX_CONTAINERS.require("--container-runtime-endpoint")?;
@@ -161,7 +153,6 @@ impl NodeSettings {
             heartbeat: args.node_status_update_frequency,
             metered: false,
             data_plan: sampan_meter::Plan { cap: args.data_cap, reset_day: args.data_cap_reset_day },
-            emulated: args.emulated_version,
             log_level: args.log_level.unwrap_or_else(|| level.to_owned()),
             otlp: args.otlp,
             level: args.emulated_version.unwrap_or(Level::NEWEST),
@@ -290,6 +281,8 @@ pub struct Settings {
     pub static_tokens: StaticTokens,
     /// The bundle for the first start.
     pub factory: Option<FactoryBundle>,
+    /// The file with this device's own values of variables.
+    pub device_settings: Option<PathBuf>,
     /// The quota of the database's objects in bytes; `None`: it follows from the machine's memory.
     pub quota: Option<u64>,
     /// The address of the etcd API; `None`: it is not served.
@@ -312,8 +305,9 @@ impl Settings {
 
     /// `sampan server`.
     pub fn server(args: ServerArgs) -> Result<Self, CommandError> {
-        let ServerArgs { cluster, join, replication, factory_bundle, factory_key } = args;
+        let ServerArgs { cluster, join, replication, factory_bundle, factory_key, device_settings } = args;
         let mut settings = Self::new(Mode::Server, cluster)?;
+        settings.device_settings = device_settings;
         settings.factory = factory_bundle.map(|file| FactoryBundle { file, key: factory_key });
         let is_inside = |path: &PathBuf| {
             std::path::absolute(path).is_ok_and(|path| path.starts_with(&settings.node.data_dir))
@@ -402,6 +396,7 @@ impl Settings {
                 .transpose()?
                 .unwrap_or_default(),
             factory: None,
+            device_settings: None,
             quota: args.quota_backend_bytes,
             etcd_listen: args.etcd_listen,
             etcd_progress_interval: args.etcd_watch_progress_notify_interval,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use kube::client::Body;
-use sampan_rollout::node_call::{self, CallError};
+use sampan_rollout::node_call;
 use sampan_util::error::chain;
 use sampan_volumes::data::{self, Outcome, Task};
 use serde_json::json;
@@ -19,7 +19,6 @@ const ATTEMPTS: usize = 12;
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The most bytes of an error's message.
 const MAX_MESSAGE: u64 = 64 << 10;
-const TOO_OLD: &str = "it needs sampan 0.6 or later";
 
 /// A node, as the API reaches it.
 pub(crate) struct NodeClient<'a> {
@@ -52,7 +51,6 @@ impl NodeClient<'_> {
                 Ok(Ok(Outcome::Failed(why))) => return Err(self.error(why)),
                 Ok(Ok(outcome)) => return Ok(outcome),
                 Ok(Err(error)) => return Err(self.error(error.to_string())),
-                Err(CallError::Unsupported) => return Err(self.error(TOO_OLD)),
                 Err(error) if attempt == ATTEMPTS => return Err(self.error(chain(&error))),
                 Err(_) => {
                     attempt += 1;
@@ -108,9 +106,6 @@ impl NodeClient<'_> {
     }
 
     async fn refusal(&self, response: Response<Body>) -> RecoveryError {
-        if response.status() == StatusCode::NOT_FOUND {
-            return self.error(TOO_OLD);
-        }
         let body = sampan_util::bounded::collect(response.into_body(), MAX_MESSAGE).await.unwrap_or_default();
         self.error(node_call::error_message(&body))
     }

@@ -28,6 +28,7 @@ pub use api::{
 pub use leader::restore::{MAX_REPORT_SIZE, admit_node};
 pub use leader::{Grants, controller, restart};
 pub use machine::{Machine, recorded_reserve, store};
+pub use model::spec::DEVICE_SETTINGS;
 pub use model::state::{OfferError, Permission};
-pub use node::{Guard, Installer, LoadLinuxImage, confirm_route, probe_route, stamp_route};
+pub use node::{Guard, Installer, LoadLinuxImage, adopt_code, confirm_route, probe_route, stamp_route};
 pub use sources::{Inbox, InboxError, UploadError, Uploads, WaitError, copies, intake};

@@ -60,7 +60,7 @@ pub fn finish(data_dir: &Path, storage_dir: &Path) -> Result<(), CommandError> {
     check_unused(data_dir)?;
 
     tracing::warn!("deleting all data and keys for a factory reset");
-    linux::installed::remove_pods(data_dir).with_context(failed)?;
+    linux::remove_pods(data_dir).with_context(failed)?;
     leftovers::remove(data_dir).with_context(failed)?;
     delete(data_dir, storage_dir).with_context(failed)?;
     factory_files::restore(data_dir).with_context(failed)?;

@@ -6,7 +6,7 @@
 use sampan_manifests::Applier;
 use serde_json::Value;
 
-use crate::node_call::{self, CallError};
+use crate::node_call;
 use crate::objects::{escape, items, text};
 
 /// The name of the call to which a node responds with its pods that hold updates through the SDK. Released nodes serve
@@ -40,8 +40,6 @@ pub fn by_annotation(pod: &Value) -> Option<String> {
 pub async fn by_sdk(client: &kube::Client, node: String) -> Vec<String> {
     match node_call::call(client, &node, CALL, &Value::Null).await {
         Ok(pods) => items(&pods, "").iter().map(|pod| format!("pod {}", text(pod, ""))).collect(),
-        // A node that is too old for the call would otherwise hold its own upgrade.
-        Err(CallError::Unsupported) => Vec::new(),
         Err(_) => vec![format!("node {node}, which does not respond")],
     }
 }

@@ -24,12 +24,9 @@ const MAX_RESPONSE: usize = 1 << 20;
 /// An error of a component that this crate does not know.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why a call has no result. Unless it is [`Self::Unsupported`], the call may be repeated.
+/// Why a call has no result. It may be repeated.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallError {
-    /// The node's version does not have the route.
-    #[error("the node runs an older version of sampan")]
-    Unsupported,
     /// The time limit has passed.
     #[error("the node does not respond")]
     Timeout,
@@ -93,8 +90,6 @@ pub async fn call(
     let (status, body) = exchanged.map_err(|_| CallError::Timeout)??;
     match status {
         StatusCode::OK => serde_json::from_slice(&body).map_err(CallError::transport),
-        // This can only mean the route: for a node that is unknown or not connected, the API returns 503.
-        StatusCode::NOT_FOUND => Err(CallError::Unsupported),
         _ => Err(CallError::Remote(error_message(&body))),
     }
 }

@@ -1,6 +1,7 @@
 //! Objects of the API without their types: addressing them, and reading their fields.
 
 use kube::api::{Api, ApiResource, DynamicObject};
+pub use sampan_util::json::text;
 use serde_json::Value;
 
 /// The objects of a resource, for watches.
@@ -24,12 +25,6 @@ pub fn escape(text: &str) -> String {
     const RESERVED: &percent_encoding::AsciiSet =
         &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.');
     percent_encoding::utf8_percent_encode(text, RESERVED).to_string()
-}
-
-/// The string at a JSON pointer; empty if there is none.
-#[must_use]
-pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The elements of the array at a JSON pointer.

@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -157,7 +157,7 @@ fn listing(data_dir: &Path) -> io::Result<Vec<u8>> {
     Ok((lines.join("\n") + "\n").into_bytes())
 }
 
-/// The end of a program's output, whatever its exit status. After `timeout` it is killed.
+/// The end of a program's output, whatever its exit status. After `timeout` it is killed, and a last line says so.
 fn run(
     program: &Path,
     arguments: &[&OsStr],
@@ -176,9 +176,23 @@ fn run(
         if Instant::now() >= deadline {
             // It is not waited for: it may hang in the kernel.
             child.kill()?;
-            return Err(io::Error::other(format!("{} did not end within {timeout:.0?}", program.display())));
+            writeln!(output.as_file(), "\n{} did not end within {timeout:.0?}", program.display())?;
+            break;
         }
         std::thread::sleep(Duration::from_millis(20));
     }
     logs::tail(&[output.path().to_owned()], size)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_output_of_a_program_that_does_not_end_is_kept() {
+        let scratch = tempfile::tempdir().unwrap();
+        let arguments = ["-c", "echo first; kill -STOP $$"].map(OsStr::new);
+        let output = run(Path::new("sh"), &arguments, scratch.path(), Duration::from_secs(5), MAX_FILE);
+        assert_eq!(output.unwrap(), b"first\n\nsh did not end within 5s\n");
+    }
 }

@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+pub(crate) use sampan_util::json::text;
 use serde_json::Value;
 
 use crate::mask::{Masker, REDACTED};
@@ -78,10 +79,6 @@ fn walk(value: &mut Value, field: &str, within: JsonContext, messages: Messages)
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
-}
-
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Whether a pod's status tells of a container that has ended. Its message may then quote the container's output.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use sampan_util::json::text;
 use serde_json::Value;
 
 use crate::Target;
@@ -87,10 +88,6 @@ pub(super) struct ClusterContext {
     pub(super) requested: DataDeletion,
     /// All Releases.
     pub(super) releases: Vec<Value>,
-}
-
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 fn has(live: &Value, key: &str, value: &str) -> bool {

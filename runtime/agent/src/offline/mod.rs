@@ -79,8 +79,6 @@ struct Shared {
     /// Notified when a server's response suggests that it has no quorum.
     doubt: Arc<Notify>,
     presence: Presence,
-    /// Notified when a server turns out to have no Delegations.
-    no_delegations: Notify,
     mirror: Arc<Mirror>,
     /// Until then the first connection is awaited.
     connect_deadline: Instant,
@@ -178,7 +176,6 @@ impl NodeApi {
             start_deadline: mirror.is_usable().then(|| Instant::now() + START_TIME),
             mirror,
             connect_deadline: Instant::now() + first_wait,
-            no_delegations: Notify::new(),
             cached: AtomicBool::new(false),
             api_link: watch::Sender::new(ApiLink::default()),
             pods_requested: AtomicU64::new(0),
@@ -223,11 +220,6 @@ impl NodeApi {
         let mut reach = Reach { link, silence, connect_deadline: Some(self.shared.connect_deadline) };
         reach.mark_unchanged();
         reach
-    }
-
-    /// Waits until a server turns out to have no Delegations.
-    pub(crate) async fn lack_of_delegations(&self) {
-        self.shared.no_delegations.notified().await;
     }
 
     /// Asks the server whether it is still there.
@@ -282,11 +274,6 @@ impl NodeApi {
                             && !self.is_online() =>
                     {
                         continue;
-                    }
-                    // A server of version 0.5 has no Delegations. To ask it again and again would cost traffic.
-                    Some(Ok(answer)) if is_delegations && matches!(answer.status().as_u16(), 403 | 404) => {
-                        self.shared.no_delegations.notify_waiters();
-                        None
                     }
                     Some(answered) => return answered,
                 },

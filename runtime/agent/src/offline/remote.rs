@@ -1,12 +1,11 @@
 //! The way from the node's client to a server.
 
-use std::sync::{Arc, OnceLock};
-
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use sampan_apiserver::{Body, LocalService};
+use sampan_util::late::Late;
 
 use super::{BoxError, response};
 use crate::api::ApiOverStreams;
@@ -56,13 +55,13 @@ impl Remote for ApiOverStreams {
 }
 
 /// This process is a server itself; empty until its API is ready.
-pub(crate) struct OwnServer(pub(crate) Arc<OnceLock<LocalService>>);
+pub(crate) struct OwnServer(pub(crate) Late<LocalService>);
 
 #[async_trait]
 impl Remote for OwnServer {
     async fn request(&self, request: Request<Full<Bytes>>) -> Result<Response<Body>, BoxError> {
         let Some(api) = self.0.get() else { return Ok(response::unavailable()) };
-        Ok(tower::Service::call(&mut api.clone(), request).await?)
+        Ok(tower::Service::call(&mut (*api).clone(), request).await?)
     }
 
     fn is_distant(&self) -> bool {

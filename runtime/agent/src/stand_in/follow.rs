@@ -29,20 +29,6 @@ pub(super) async fn run(stand_in: &StandIn) {
     while !is_remote(mirror) && mirror.shelved(DELEGATIONS).is_empty() {
         changes.changed().await.ok();
     }
-    loop {
-        tokio::select! {
-            biased;
-            () = stand_in.0.api.lack_of_delegations() => {}
-            () = follow(stand_in) => {}
-        }
-        // The servers were downgraded, and would never withdraw or adopt anything.
-        mirror.shelved(DELEGATIONS).iter().for_each(|(name, _)| remove(mirror, name));
-        stand_in.0.api.reach().changed().await;
-    }
-}
-
-async fn follow(stand_in: &StandIn) {
-    let mirror = &stand_in.0.mirror;
     let mut unseen = BTreeSet::new();
     let apply = |event: Event<Delegation>| match event {
         Event::ListStarted => {

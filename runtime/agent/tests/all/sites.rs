@@ -116,6 +116,6 @@ async fn another_site_reaches_the_endpoints_of_a_service_while_it_is_shared() {
         assert_eq!(is_relayed(connect(&a.router, "b", shared).await.err()), value == "true");
         assert!(!is_relayed(connect(&a.router, "c", shared).await.err()), "another node");
         assert!(!is_relayed(connect(&a.router, "b", SocketAddr::new(shared.ip(), 81)).await.err()));
-        assert!(!is_relayed(a.router.datagrams("b", shared).await.err()), "another protocol");
+        assert!(!is_relayed(a.router.datagrams("b", shared, None).await.err()), "another protocol");
     }
 }

@@ -290,9 +290,15 @@ fn quorum(members: &[MemberState]) -> String {
     if leads && (there >= needed || members.iter().all(|state| state.reachable.is_none())) {
         return String::new();
     }
+    let advice = if there >= needed {
+        "Enough of them respond, so they are electing a leader, or this server alone cannot reach it."
+    } else if members.iter().any(|state| state.reachable == Some(false)) {
+        "Start the others, or, if they are lost permanently, continue from one with 'sampan server --force-new-cluster'."
+    } else {
+        "Start the others, or repeat this command in a few seconds."
+    };
     format!(
-        "Nothing can be written: of {all} servers with a vote {needed} must run and reach each other. Start them, or, if \
-         they are lost permanently, continue from one with 'sampan server --force-new-cluster'.\n"
+        "Nothing can be written: of {all} servers with a vote {needed} must run and reach each other. {advice}\n"
     )
 }
 

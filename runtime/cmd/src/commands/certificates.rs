@@ -28,7 +28,6 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, PartialEq, Eq)]
 enum Enforcement {
     Confirmed,
-    TooOld,
     /// It did not confirm, for this reason.
     Unknown(String),
 }
@@ -66,9 +65,6 @@ pub(super) fn revoke(data_dir: &Path, args: RevokeArgs) -> Result<ExitCode, Comm
     }
     let servers = servers(&client)?;
     servers.iter().filter_map(|(name, state)| problem(name, state)).for_each(|problem| warn(&problem));
-    if servers.iter().any(|(_, state)| *state == Enforcement::TooOld) {
-        return Err(CommandError::new("the revocation is stored, but not in effect on all servers"));
-    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -143,7 +139,6 @@ async fn enforcement(client: &AdminClient, member: &Member) -> Enforcement {
     let asking = async { client.of_member(member)?.certificates().await };
     match tokio::time::timeout(CONFIRM_TIMEOUT, asking).await {
         Ok(Ok(_)) => Enforcement::Confirmed,
-        Ok(Err(JoinError::Refused { code: 404, .. })) => Enforcement::TooOld,
         Ok(Err(error)) => Enforcement::Unknown(chain(&error)),
         Err(_) => Enforcement::Unknown("it does not respond".to_owned()),
     }
@@ -152,12 +147,8 @@ async fn enforcement(client: &AdminClient, member: &Member) -> Enforcement {
 fn problem(server: &str, state: &Enforcement) -> Option<String> {
     match state {
         Enforcement::Confirmed => None,
-        Enforcement::TooOld => Some(format!(
-            "the server {server} is older than version 0.5 and still accepts revoked certificates; upgrade or stop it"
-        )),
         Enforcement::Unknown(why) => Some(format!(
-            "the server {server} has not confirmed the revocations ({why}); with version 0.5 or later, it enforces them \
-             as soon as it reaches the other servers"
+            "the server {server} has not confirmed the revocations ({why}); it enforces them as soon as it reaches the other servers"
         )),
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use sampan_problems::{Machine, ObjectName, Problem, Severity, Trouble};
+use sampan_problems::{Machine, Problem, Trouble};
 use sampan_readiness::SETTLE;
 use sampan_upgrade::Directory;
 use sampan_upgrade::control::{self, PodState, Request, Status};
@@ -85,53 +85,7 @@ pub(super) fn run(args: &HealthArgs) -> Result<ExitCode, CommandError> {
 
 /// The service's status with its list of problems.
 pub(super) async fn ask(directory: &Directory) -> io::Result<Status> {
-    match control::call(directory, Request::Problems).await {
-        // A service before version 0.7 hangs up.
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            let status = control::call(directory, Request::Status).await?;
-            // A newer one was only stopping or starting.
-            if !status.name.is_empty() {
-                return Err(error);
-            }
-            Ok(Status { list: legacy_list(&status), ..status })
-        }
-        response => response,
-    }
-}
-
-/// The findings of a service before version 0.7 as problems.
-fn legacy_list(status: &Status) -> Vec<Problem> {
-    let mut list = Vec::new();
-    let mut add = |kind: &str, name: &str, severity, reason: &str, message: &str| {
-        let object = ObjectName { kind: kind.to_owned(), name: name.to_owned(), ..ObjectName::default() };
-        list.push(Problem {
-            severity,
-            reason: reason.to_owned(),
-            object,
-            message: message.to_owned(),
-            ..Problem::default()
-        });
-    };
-    let damage = status.is_damaged.then_some((Trouble::DataDamaged, "see below"));
-    let offline = status.offline.then_some((Trouble::Disconnected, "the agent is not connected to a server"));
-    let own = status.problems.iter().map(|problem| (Trouble::NotServing, problem.as_str()));
-    for (trouble, message) in own.chain(damage).chain(offline) {
-        add(Machine::KIND, "here", Severity::NotReady, &trouble.reason(), message);
-    }
-    for pod in status.pods.iter().filter(|pod| pod.state == PodState::NotReady) {
-        add("Pod", &pod.name, Severity::NotReady, "PodNotReady", "it is not ready");
-    }
-    for pod in &status.misconfigured_pods {
-        add("Pod", pod, Severity::Failed, "InvalidSettings", "it has invalid settings");
-    }
-    for release in &status.releases {
-        let severity = if release.is_down { Severity::NotReady } else { Severity::Warning };
-        add("Release", "here", severity, "ReleaseNotReady", &release.summary);
-    }
-    for warning in status.warnings.iter().chain(&status.quota_warning) {
-        add(Machine::KIND, "here", Severity::Warning, "", warning);
-    }
-    list
+    control::call(directory, Request::Problems).await
 }
 
 /// The exit code that a problem calls for.
@@ -212,39 +166,38 @@ fn headline(code: u8, causes: &[&Problem], status: &Status) -> String {
 mod tests {
     use super::*;
     use sampan_config::args::{Command, parse};
+    use sampan_problems::{ObjectName, Severity};
 
     #[test]
     fn the_exit_code_names_the_worst_finding_that_is_not_excused() {
-        let with = |state| Status {
-            pods: vec![control::Pod { uid: "1".to_owned(), name: "default/web".to_owned(), state }],
-            ..Status::default()
+        let problem = |kind: &str, severity, reason: &str| Problem {
+            severity,
+            reason: reason.to_owned(),
+            object: ObjectName { kind: kind.to_owned(), ..ObjectName::default() },
+            ..Problem::default()
         };
-        let offline = Status { offline: true, ..with(PodState::NotReady) };
-        let starting = Status { problems: vec!["starting".to_owned()], ..Status::default() };
-        let release = |is_down| Status {
-            releases: vec![control::Release { summary: "release shop is not ready".to_owned(), is_down }],
-            ..Status::default()
-        };
-        for (status, options, code) in [
-            (release(true), "--strict", PODS_NOT_READY),
-            (release(true), "--ignore-pods", HEALTHY),
-            (release(false), "--wait", HEALTHY),
-            (release(false), "--strict", HAS_PROBLEMS),
-            (Status { is_damaged: true, ..Status::default() }, "--ignore-pods", UNHEALTHY),
-            (Status { is_damaged: true, ..Status::default() }, "--ignore-damage", HEALTHY),
-            (with(PodState::Ready), "--strict", HEALTHY),
-            (with(PodState::Failed), "--wait=3s", HEALTHY),
-            (with(PodState::NotReady), "--wait 3s", PODS_NOT_READY),
+        let own = |trouble: Trouble| problem(Machine::KIND, Severity::NotReady, &trouble.reason());
+        let release = |severity| vec![problem("Release", severity, "ReleaseNotReady")];
+        let pod = problem("Pod", Severity::NotReady, "PodNotReady");
+        let offline = vec![own(Trouble::Disconnected), pod.clone()];
+        for (list, options, code) in [
+            (release(Severity::NotReady), "--strict", PODS_NOT_READY),
+            (release(Severity::NotReady), "--ignore-pods", HEALTHY),
+            (release(Severity::Warning), "--wait", HEALTHY),
+            (release(Severity::Warning), "--strict", HAS_PROBLEMS),
+            (vec![own(Trouble::DataDamaged)], "--ignore-pods", UNHEALTHY),
+            (vec![own(Trouble::DataDamaged)], "--ignore-damage", HEALTHY),
+            (vec![], "--strict", HEALTHY),
+            (vec![pod], "--wait 3s", PODS_NOT_READY),
             (offline.clone(), "--ignore-pods", UNHEALTHY),
             (offline.clone(), "--allow-offline", PODS_NOT_READY),
             (offline, "--allow-offline --ignore-pods", HEALTHY),
-            (starting, "--allow-offline --ignore-pods", UNHEALTHY),
+            (vec![own(Trouble::NotServing)], "--allow-offline --ignore-pods", UNHEALTHY),
         ] {
             let words = ["sampan", "health"].into_iter().chain(options.split(' ')).map(Into::into);
             let Command::Health(args) = parse(words.collect()).unwrap().command else { unreachable!() };
-            let (found, text) = evaluate(&Status { list: legacy_list(&status), ..status.clone() }, &args);
-            assert_eq!(found, code, "{options}: {status:?}");
-            assert_eq!(text.ends_with("release shop is not ready"), !status.releases.is_empty(), "{text}");
+            let status = Status { list, ..Status::default() };
+            assert_eq!(evaluate(&status, &args).0, code, "{options}: {status:?}");
         }
     }
 }

@@ -134,25 +134,12 @@ async fn list(patient: kube::Client, client: kube::Client) -> Result<ExitCode, C
 }
 
 async fn directories(client: &kube::Client, node: &str) -> Result<Vec<Directory>, CommandError> {
-    let found = list_node(client, node, directory::WITH_KEPT).await?;
-    if found.iter().any(|directory| directory.role != Role::Volume) {
-        return Ok(found);
-    }
-    // A node of version 0.6 ignores that query.
-    list_node(client, node, directory::WITH_COPIES).await
-}
-
-async fn list_node(client: &kube::Client, node: &str, query: &str) -> Result<Vec<Directory>, CommandError> {
     let failed = || format!("failed to list the directories of node {node}");
-    let request = http::Request::get(format!("{}?{query}", directory::list_path(node)))
+    let request = http::Request::get(format!("{}?{}", directory::list_path(node), directory::WITH_KEPT))
         .body(Vec::new())
         .with_context(failed)?;
-    match tokio::time::timeout(TIMEOUT, client.request_text(request)).await.with_context(failed)? {
-        Err(kube::Error::Api(status)) if status.code == 405 => {
-            Err(CommandError::new(format!("{}: it needs sampan 0.5 or later", failed())))
-        }
-        response => serde_json::from_str(&response.with_context(failed)?).with_context(failed),
-    }
+    let response = tokio::time::timeout(TIMEOUT, client.request_text(request)).await.with_context(failed)?;
+    serde_json::from_str(&response.with_context(failed)?).with_context(failed)
 }
 
 fn row(node: &str, directory: &Directory, volumes: &[PersistentVolume]) -> [String; 5] {

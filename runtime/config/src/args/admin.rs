@@ -177,7 +177,7 @@ pub struct RevokeArgs {
     #[arg(long, value_name = "NAME", group = "which", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub user: Option<String>,
     /// Revoke the certificates of all users, or of --user, that were issued before a time: now, 2026-03-01 or
-    /// 2026-03-01T12:00:00Z. Those of versions before 0.5 count as older than any time
+    /// 2026-03-01T12:00:00Z. One that states no time of issue counts as older than any time
     #[arg(long, value_name = "TIME", group = "which", value_parser = issued_before)]
     pub issued_before: Option<IssuedBefore>,
 }

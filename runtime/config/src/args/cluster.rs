@@ -65,8 +65,7 @@ pub struct NodeArgs {
     /// Load balancers that begin their connections to ingresses with a PROXY protocol header
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub ingress_proxy_protocol: Vec<IpNet>,
-    /// Proxy mode for services: kernel (wherever it can), userspace (always this program), or auto
-    /// (kernel, but only for node ports and load balancers on a node without Linux pods)
+    /// Proxy mode for services: auto or kernel (the kernel forwards wherever it can), or userspace (always this program)
     #[arg(long, value_name = "MODE", default_value = "auto", value_parser = proxy_mode)]
     pub proxy_mode: ProxyMode,
     /// Lead this node's clients of a Service to a Unix socket of the machine, such as default/firmware=/run/firmware.sock;
@@ -86,7 +85,7 @@ pub struct NodeArgs {
     /// [default: warn for dev, else info]
     #[arg(long, env = "SAMPAN_LOG", value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// Use no features that are newer than this version, so that a downgrade to it stays possible: 0.2 to 0.8
+    /// Use no features that are newer than this version, so that a downgrade to it stays possible
     /// [default: the newest that all machines support]
     #[arg(long, value_name = "VERSION")]
     pub emulated_version: Option<Level>,
@@ -108,8 +107,7 @@ pub struct NodeArgs {
 
 fn proxy_mode(text: &str) -> Result<ProxyMode, InvalidValue> {
     match text {
-        "auto" => Ok(ProxyMode::Auto),
-        "kernel" => Ok(ProxyMode::Kernel),
+        "auto" | "kernel" => Ok(ProxyMode::Kernel),
         "userspace" => Ok(ProxyMode::Userspace),
         _ => Err(InvalidValue::ProxyMode),
     }
@@ -278,6 +276,10 @@ pub struct ServerArgs {
     /// The public key that verifies the factory's bundle
     #[arg(long, value_name = "FILE", default_value = "/etc/sampan/bundle.pub")]
     pub factory_key: PathBuf,
+    /// A file with lines NAME=value for this device. It becomes the Secret device-settings in kube-system if that is missing,
+    /// from which Releases take their variables
+    #[arg(long, value_name = "FILE")]
+    pub device_settings: Option<PathBuf>,
 }
 
 /// `sampan agent`.

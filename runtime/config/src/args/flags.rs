@@ -64,9 +64,11 @@ fn section(page: &mut String, name: &str, command: &Command, described: &mut Has
 }
 
 fn subcommands(page: &mut String, name: &str, command: &Command, described: &mut HashMap<String, String>) {
-    for command in
-        command.get_subcommands().filter(|command| !command.is_hide_set() && command.get_name() != "help")
-    {
+    let is_shown = |command: &&Command| !command.is_hide_set() && command.get_name() != "help";
+    let mut commands: Vec<_> = command.get_subcommands().filter(is_shown).collect();
+    // People look for a server's options under the server, although `dev` has them too.
+    commands.sort_by_key(|command| command.get_name() != "server");
+    for command in commands {
         section(page, &format!("{name} {}", command.get_name()), command, described);
     }
 }

@@ -89,6 +89,14 @@ impl Init {
         let has_openrc = has("sbin/openrc-run") || has("usr/sbin/openrc-run");
         if has_openrc && !has_systemd { Self::OpenRc } else { Self::Systemd }
     }
+
+    /// Whether the root file system of another machine has an init system that starts neither kind of service, such as BusyBox's.
+    pub fn is_foreign(root: &Path) -> bool {
+        let has = |path: &str| sampan_base::links::locate(root, Path::new(path)).exists();
+        let known =
+            ["lib/systemd/systemd", "usr/lib/systemd/systemd", "sbin/openrc-run", "usr/sbin/openrc-run"];
+        has("etc/inittab") && !known.into_iter().any(has)
+    }
 }
 
 impl InstalledService {

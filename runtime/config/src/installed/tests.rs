@@ -123,3 +123,14 @@ fn a_broken_configuration_file_is_named() {
     let error = service(&[(CONFIG_FILE, "data-dir: [")]).config_error.unwrap();
     assert!(error.starts_with("/etc/sampan/config.yaml: not YAML"), "{error}");
 }
+
+#[test]
+fn an_inittab_without_openrc_belongs_to_a_foreign_init() {
+    let root = tempfile::tempdir().unwrap();
+    for (file, is_foreign) in [("etc/hostname", false), ("etc/inittab", true), ("sbin/openrc-run", false)] {
+        let path = root.path().join(file);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, "").unwrap();
+        assert_eq!(Init::is_foreign(root.path()), is_foreign, "{file}");
+    }
+}

@@ -65,6 +65,12 @@ impl Health {
         self.0.lock().liveness.clone()
     }
 
+    /// Lets go of the parts after their stop. Some of them refer to this.
+    pub(crate) fn clear(&self) {
+        let parts = std::mem::take(&mut *self.0.lock());
+        parts.liveness.clear();
+    }
+
     /// Makes a quorum of the store, and the success of its last write, conditions of health.
     pub fn set_store(&self, store: &Arc<RaftStore>) {
         let store = Arc::downgrade(store);

@@ -11,7 +11,7 @@ use sampan_kubelet::node::conditions;
 use sampan_problems::{Coverage, Inspection, Machine, Problem, Trouble};
 use sampan_raft::RaftStore;
 use sampan_store::Storage as _;
-use sampan_upgrade::control::{Pod, PodState, Release, Status};
+use sampan_upgrade::control::{Pod, PodState, Status};
 use sampan_util::error::chain;
 use sampan_util::kept;
 use serde_json::json;
@@ -98,24 +98,9 @@ impl Reporter {
         (status, inspection.finish())
     }
 
-    /// What upgrades judge, and what the `sampan health` of version 0.6 does: on a read-only root, that outlasts an upgrade.
+    /// What upgrades judge.
     pub(super) async fn status(&self) -> Status {
-        let (mut status, _) = Box::pin(self.observe()).await;
-        let Some(server) = self.health.parts().server.upgrade() else { return status };
-        status.quota_warning = server.api.quota_warning();
-        if status.problems.is_empty() {
-            let deadline = Instant::now() + QUORUM_TIMEOUT;
-            let coverage =
-                Coverage { kind: Some("Release"), namespace: None, without_pods_of: None, deadline };
-            let mut inspection = Inspection::new(Timestamp::now());
-            Box::pin(sampan_problems::collect(&own_client(&server), coverage, &mut inspection)).await;
-            let describe = |problem: Problem| Release {
-                is_down: problem.fails(&status.name),
-                summary: problem.to_string(),
-            };
-            status.releases = inspection.finish().into_iter().map(describe).collect();
-        }
-        status
+        Box::pin(self.observe()).await.0
     }
 
     /// Adds the own machine with what its server knows, and the other servers.
@@ -154,9 +139,7 @@ impl Reporter {
             [(kept::Outcome::Lost, Trouble::DataDamaged), (kept::Outcome::Repaired, Trouble::DataRepaired)]
         {
             for finding in kept::findings(data_dir, outcome) {
-                status.is_damaged |= trouble == Trouble::DataDamaged;
                 machine.report(trouble, &finding);
-                status.warnings.push(finding);
             }
         }
         if let Some(unset) = conditions::unset_clock(Timestamp::now()) {
@@ -173,10 +156,29 @@ impl Reporter {
         for problem in &status.problems {
             machine.report(Trouble::NotServing, problem);
         }
+        if let Some(sync_time) = self.slow_sync_time() {
+            let message = format!(
+                "its disk takes {} ms for a sync, and each write of the API waits for that; beyond 2,000 ms, writes and elections may fail",
+                sync_time.as_millis()
+            );
+            machine.report(Trouble::SlowDisk, &message);
+        }
+        for held in self.settings.interfaces.overdue() {
+            machine.report(Trouble::InterfaceHeld, &held.to_string());
+        }
         if status.offline {
             machine.report(Trouble::Disconnected, "the agent is not connected to a server");
         }
         (status, machine)
+    }
+
+    /// How long the database's syncs take, if that is too long.
+    fn slow_sync_time(&self) -> Option<Duration> {
+        /// An ordinary SD card takes about half as long.
+        const SLOW_SYNC: Duration = Duration::from_millis(250);
+
+        let store = self.health.parts().store?.upgrade()?;
+        store.sync_time().filter(|time| *time >= SLOW_SYNC)
     }
 
     async fn observe_service(&self, status: &mut Status) {
@@ -221,11 +223,7 @@ impl Reporter {
         let Some(node) = node else { return };
         // Without a connection, the node has no server to report to.
         match node.pods().filter(|_| status.offline || node.has_reported()) {
-            Some(pods) => {
-                let misconfigured = pods.iter().filter(|pod| pod.has_invalid_settings);
-                status.misconfigured_pods = misconfigured.map(|pod| pod.name.clone()).collect();
-                status.pods = pods.into_iter().map(describe).collect();
-            }
+            Some(pods) => status.pods = pods.into_iter().map(describe).collect(),
             None => status.problems.push("the node is not ready".to_owned()),
         }
         for condition in node.conditions().iter().filter(|one| !OBSERVED_HERE.contains(&one.type_.as_str())) {

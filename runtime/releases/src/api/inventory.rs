@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use http::Method;
 use sampan_manifests::{Applied, Applier, ApplyError, Inventory, Target, union};
+use sampan_util::json::text;
 use serde_json::{Value, json};
 
 use super::error::ReleaseError;
@@ -47,13 +48,18 @@ impl Release {
         format!("release.{}{}", self.name, site.unwrap_or_default())
     }
 
-    /// Makes the Release the owner of a site's inventory, so that the deletion of a Release leaves none behind.
+    /// Makes a site's namespace the owner of its inventory, which then lasts as long as the objects can. A Release that is
+    /// created again needs it to prune them.
     pub(crate) async fn own_inventory(&self) -> Result<(), ReleaseError> {
-        if self.site.is_none() {
+        let Some(site) = &self.site else { return Ok(()) };
+        let path = format!("/api/v1/namespaces/{}", site.namespace);
+        let Some(namespace) = optional(self.applier.request(Method::GET, &path, None).await)? else {
             return Ok(());
-        }
+        };
+        let uid = text(&namespace, "/metadata/uid");
+        let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": site.namespace, "uid": uid});
         let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{}", self.inventory_name());
-        let patch = json!({"metadata": {"ownerReferences": [self.as_owner()]}});
+        let patch = json!({"metadata": {"ownerReferences": [owner]}});
         optional(self.applier.request(Method::PATCH, &path, Some(&patch)).await).map(drop)
     }
 

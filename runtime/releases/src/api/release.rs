@@ -359,17 +359,22 @@ impl Release {
         Ok(data.map(|(key, value)| (key.clone(), decode(value.as_str().unwrap_or_default()))).collect())
     }
 
-    /// The variables that the spec names; `None` without `postBuild`.
+    /// The device's settings and the variables that the spec names; `None` without settings and without `postBuild`.
     pub(crate) async fn variables(&self) -> Result<Option<sampan_bundle::Variables>, ReleaseError> {
-        let Some(post_build) = &self.spec.post_build else { return Ok(None) };
         // A value that a later one replaces need not be text.
         let mut values = BTreeMap::new();
-        for reference in &post_build.substitute_from {
+        for reference in &self.spec.variable_sources() {
             for (key, value) in self.data(reference).await? {
                 values.insert(key.clone(), decode_text(reference, &key, value));
             }
         }
-        values.extend(post_build.substitute.iter().map(|(key, value)| (key.clone(), Ok(value.clone()))));
+        match &self.spec.post_build {
+            Some(own) => {
+                values.extend(own.substitute.iter().map(|(key, value)| (key.clone(), Ok(value.clone()))))
+            }
+            None if values.is_empty() => return Ok(None),
+            None => {}
+        }
         let mut variables = sampan_bundle::Variables::new();
         for (key, value) in values {
             variables.insert(key, value?);

@@ -112,7 +112,7 @@ async fn serve(
         ],
     };
     parts.push(crate::sources::follow::run(&release, &machine).boxed());
-    for reference in release.spec.post_build.iter().flat_map(|post_build| &post_build.substitute_from) {
+    for reference in release.spec.variable_sources() {
         let objects =
             api::resource(&client, ("", reference.kind(), reference.plural()), Some(reference.namespace()));
         let selector = format!("metadata.name={}", sampan_api::selector::fields::escape(&reference.name));

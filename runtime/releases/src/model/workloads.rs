@@ -102,25 +102,32 @@ pub(crate) fn images_for(
     node: &Value,
     runs: &dyn Fn(&str) -> bool,
 ) -> BTreeSet<String> {
-    let mut images = BTreeSet::new();
+    specs_for(objects, bindings, node, runs).into_iter().flat_map(images_of).map(str::to_owned).collect()
+}
+
+fn images_of(spec: &Value) -> impl Iterator<Item = &str> {
+    let containers = items(spec, "/containers").iter().chain(items(spec, "/initContainers"));
+    containers.map(|container| text(container, "/image")).filter(|name| !name.is_empty())
+}
+
+/// The specs of those pods.
+pub(crate) fn specs_for<'a>(
+    objects: &'a [Value],
+    bindings: &Bindings,
+    node: &Value,
+    runs: &dyn Fn(&str) -> bool,
+) -> Vec<&'a Value> {
+    let mut all = Vec::new();
     for object in objects {
         let mut specs = Vec::new();
         pod_specs(object, &mut specs);
         let bound = bindings.get(namespace_of(object)).map(String::as_str);
         specs
             .retain(|spec| sites::check_placement(bound, site_of(node), &sites::Selection::of(spec)).is_ok());
-        for spec in specs.into_iter().filter(|spec| fits(text(object, "/kind"), spec, node)) {
-            let containers = items(spec, "/containers").iter().chain(items(spec, "/initContainers"));
-            let names: Vec<&str> = containers
-                .map(|container| text(container, "/image"))
-                .filter(|name| !name.is_empty())
-                .collect();
-            if names.iter().all(|name| runs(name)) {
-                images.extend(names.into_iter().map(str::to_owned));
-            }
-        }
+        specs.retain(|spec| fits(text(object, "/kind"), spec, node) && images_of(spec).all(runs));
+        all.extend(specs);
     }
-    images
+    all
 }
 
 /// A cordoned node as it would be otherwise; `None` for any other.

@@ -99,6 +99,11 @@ impl Guard {
         node_call::route(GUARD, Arc::new(handler))
     }
 
+    /// The route of a node that has no guard, because it never runs without its server.
+    pub fn absent_route() -> Router {
+        node_call::route(GUARD, Arc::new(|_| async { Ok(json!(Answer::default())) }.boxed()))
+    }
+
     fn state(&self, release: &str) -> Option<State> {
         serde_json::from_value(self.stand_in.checkpoint(release).state()?).ok()
     }

@@ -7,5 +7,5 @@ mod stamps;
 
 pub use checks::{confirm_route, probe_route};
 pub use guard::Guard;
-pub use installer::{Installer, LoadLinuxImage};
+pub use installer::{Installer, LoadLinuxImage, adopt_code};
 pub use stamps::stamp_route;

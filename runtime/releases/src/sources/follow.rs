@@ -169,19 +169,22 @@ pub(crate) async fn probe(
 
 /// The keys that may sign the bundle; at least one.
 pub(crate) async fn keys(release: &Release) -> Result<Vec<PublicKey>, SourceError> {
-    let (location, pem) = match &release.spec.verify.secret_ref {
-        Some(reference) => {
-            let data = release.data(reference).await?;
-            let files = data.iter().filter(|(name, _)| name.ends_with(".pub"));
-            // The keys are ASCII, and comments between them may be in any encoding.
-            let keys: Vec<_> = files.map(|(_, pem)| String::from_utf8_lossy(pem)).collect();
-            (format!("the *.pub of {reference}"), keys.join("\n"))
-        }
-        None => {
-            (KEY_FILE.to_owned(), sampan_util::text::read(KEY_FILE.as_ref()).map_err(SourceError::ReadKey)?)
-        }
-    };
-    PublicKey::parse_all(&pem).map_err(|source| SourceError::InvalidKey { location, source })
+    let Some(reference) = &release.spec.verify.secret_ref else { return machine_keys() };
+    let data = release.data(reference).await?;
+    let files = data.iter().filter(|(name, _)| name.ends_with(".pub"));
+    // The keys are ASCII, and comments between them may be in any encoding.
+    let keys: Vec<_> = files.map(|(_, pem)| String::from_utf8_lossy(pem)).collect();
+    parse_keys(format!("the *.pub of {reference}"), &keys.join("\n"))
+}
+
+/// The keys of a Release that names none.
+pub(crate) fn machine_keys() -> Result<Vec<PublicKey>, SourceError> {
+    let pem = sampan_util::text::read(KEY_FILE.as_ref()).map_err(SourceError::ReadKey)?;
+    parse_keys(KEY_FILE.to_owned(), &pem)
+}
+
+fn parse_keys(location: String, pem: &str) -> Result<Vec<PublicKey>, SourceError> {
+    PublicKey::parse_all(pem).map_err(|source| SourceError::InvalidKey { location, source })
 }
 
 impl Follower<'_> {

@@ -13,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use sampan_api::phases::ReleasePhase;
 use sampan_bundle::{Bundle, Contents};
 use sampan_images::Digest;
 use sampan_util::file;
@@ -51,7 +52,13 @@ pub enum InboxError {
 /// Why an offered bundle is not ready, as the rest of a sentence about its release. Each has the status' message.
 #[derive(Debug, thiserror::Error)]
 pub enum WaitError {
-    /// It was rejected or rolled back.
+    /// It was refused before it changed anything.
+    #[error("has failed: {0}")]
+    Rejected(String),
+    /// The previous version is back.
+    #[error("has failed: {0}")]
+    RolledBack(String),
+    /// There is no version to go back to, or the waves have stopped.
     #[error("has failed: {0}")]
     Failed(String),
     /// A workload for which it is not to blame is not ready.
@@ -204,7 +211,7 @@ impl Inbox {
     /// See [`WaitError`].
     pub fn wait(&self, bundle: &Bundle, report: &mut dyn FnMut(&str)) -> Result<(), WaitError> {
         let mut last = String::new();
-        while let Some(state) = self.progress(bundle)? {
+        while let Some((_, state)) = self.progress(bundle)? {
             if state == last {
                 std::thread::sleep(POLL_INTERVAL);
             } else {
@@ -215,21 +222,28 @@ impl Inbox {
         Ok(())
     }
 
-    /// The step at which an offered bundle is now; `None` when it is ready.
+    /// The phase of an offered bundle, and its description; `None` when it is ready.
     ///
     /// # Errors
     /// See [`WaitError`].
-    pub fn progress(&self, bundle: &Bundle) -> Result<Option<String>, WaitError> {
+    pub fn progress(&self, bundle: &Bundle) -> Result<Option<(ReleasePhase, String)>, WaitError> {
         let name = &bundle.contents.name;
         if self.has_offer(name) {
-            return Ok(Some("Waiting for the server".to_owned()));
+            return Ok(Some((ReleasePhase::Pending, "Waiting for the server".to_owned())));
         }
         let status = read::<Status>(&self.status_file(name)).unwrap_or_default();
-        match status.progress(&bundle.digest.to_string()) {
+        let digest = bundle.digest.to_string();
+        match status.progress(&digest) {
             Progress::Ready => Ok(None),
-            Progress::Failed(why) => Err(WaitError::Failed(why)),
+            Progress::Failed(why) if status.is_installed(&digest) => Err(WaitError::Failed(why)),
+            Progress::Failed(why) if status.has_failed_after_switch(&digest) => {
+                Err(WaitError::RolledBack(why))
+            }
+            Progress::Failed(why) => Err(WaitError::Rejected(why)),
             Progress::Unready(why) => Err(WaitError::NotReady(why)),
-            Progress::Pending(state) => Ok(Some(state.trim_end_matches([':', ' ']).to_owned())),
+            Progress::Pending(state) => {
+                Ok(Some((status.phase, state.trim_end_matches([':', ' ']).to_owned())))
+            }
         }
     }
 

@@ -239,7 +239,6 @@ impl Machine {
             machine::reset_key(data_dir)?,
             Arc::clone(&clock) as Arc<dyn Clock>,
         );
-        config.protocols = settings.node.protocols();
         let given = server_urls::remember(settings);
         config.proxy = Some(server_urls::proxy_route(&given));
         if settings.node.metered {

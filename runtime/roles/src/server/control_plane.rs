@@ -27,7 +27,7 @@ use super::peers::{OtherServers, OverTcp};
 use super::problems::Problems;
 use super::setup::{Machines, ServerSetup};
 use super::waiting::with_quorum;
-use super::{STOP_TIMEOUT, api_service, etcd, extra_cidrs, look_up, pod_cidrs, snapshots};
+use super::{STOP_TIMEOUT, api_service, extra_cidrs, look_up, pod_cidrs, snapshots};
 use crate::machine;
 use sampan_base::error::{CommandError, WithContext};
 use sampan_config::settings::Settings;
@@ -105,7 +105,7 @@ impl ControlPlane {
             tunnels.open_api(
                 listener.local_addr().with_context(|| "the API's address cannot be read".to_owned())?,
             );
-            drop(machines.tunnels.set(tunnels));
+            machines.tunnels.set(tunnels);
         }
         upload.attach(&api, super::releases::uploads(&settings.node, &api));
         super::releases::doubt_after_restart(&api).await;
@@ -127,9 +127,12 @@ impl ControlPlane {
             (&setup.store, &router),
             &leading,
         );
+        #[cfg(feature = "acme")]
+        super::acme::start(components, &api, leading.clone());
         super::last_good::start(components, settings, &api, &setup.store);
         snapshots::start(components, settings, setup, (&api, &process.meter), leading)?;
-        etcd::start(components, settings, setup, &api).await?;
+        #[cfg(feature = "etcd")]
+        super::etcd::start(components, settings, setup, &api).await?;
         Ok(Self { api, join, admin_access })
     }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Secret;
-use sampan_cri::ImageService as _;
 use sampan_images::{Library, Registry, is_for_wasm};
 use sampan_kubelet::act::credentials::from_secret;
 use sampan_scheduler::LookUp;

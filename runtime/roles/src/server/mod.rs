@@ -4,6 +4,8 @@
 //! [`setup`] determines this machine's identity and opens its store; [`control_plane`] starts the
 //! control plane; this file calls them in order.
 
+#[cfg(feature = "acme")]
+mod acme;
 mod admin_access;
 mod announce;
 mod api_service;
@@ -13,7 +15,10 @@ pub mod cluster_keys;
 pub mod cluster_secret;
 mod content;
 mod control_plane;
+mod device_settings;
+#[cfg(feature = "etcd")]
 mod etcd;
+#[cfg_attr(not(feature = "etcd"), allow(dead_code, reason = "only former members' URLs are removed then"))]
 mod etcd_urls;
 mod extension;
 mod extra_cidrs;
@@ -253,6 +258,10 @@ async fn attach(
     node: &mut OwnNode,
     port: u16,
 ) -> Result<(), CommandError> {
+    // This comes before the node, so that no pod of a Release starts with the variables' defaults.
+    if let Some(file) = &settings.device_settings {
+        Box::pin(device_settings::create_if_missing(file, &control_plane.api)).await?;
+    }
     let service = control_plane.api.service(UserInfo::node(&settings.node.name));
     let service = service.with_reproducible(|path| path.ends_with("/status"));
     // The extension is polled first: the registry of `sampan dev` listens before the node starts pods that pull from it.

@@ -1,6 +1,6 @@
 //! Connects `sampan-releases` with a server.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, Extension};
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use sampan_config::settings::NodeSettings;
 use sampan_process::components::Components;
 use sampan_process::leading::while_leading;
+use sampan_util::late::Late;
 
 /// These components stop at once: their work can be interrupted at any point.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,17 +89,17 @@ pub(crate) fn share(
 
 /// The route at which nodes report their sites' versions. It is part of the API server, and later its client too.
 #[derive(Clone, Default)]
-pub(crate) struct SiteGate(Arc<OnceLock<kube::Client>>);
+pub(crate) struct SiteGate(Late<kube::Client>);
 
 impl SiteGate {
     pub(crate) fn attach(&self, api: &ApiServer) {
-        drop(self.0.set(client(api)));
+        self.0.set(client(api));
     }
 
     pub(crate) fn router(&self) -> axum::Router {
         let gate = self.clone();
         let serve = move |Extension(user): Extension<UserInfo>, report: axum::body::Bytes| async move {
-            match (gate.0.get(), user.node_name()) {
+            match (gate.0.get().as_deref(), user.node_name()) {
                 (Some(client), Some(node)) => {
                     Box::pin(sampan_releases::admit_node(client, node, &report)).await
                 }

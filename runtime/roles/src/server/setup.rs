@@ -31,6 +31,7 @@ use sampan_config::node_name;
 use sampan_config::settings::{Join, Settings};
 use sampan_node::ranges::NodeRanges;
 use sampan_process::running::RunningServices;
+use sampan_util::late::Late;
 
 /// A server is also a node with the same name, even if it runs no pods at present.
 pub(super) const ROLES: [MachineRole; 2] = [MachineRole::Server, MachineRole::Node];
@@ -64,7 +65,7 @@ pub(super) struct Machines {
     /// The machine's certificates; taken by the task that renews them.
     pub(super) joined: Mutex<Option<Joined>>,
     /// Serves nodes' connections, once the API is ready.
-    pub(super) tunnels: Arc<OnceLock<TunnelServer>>,
+    pub(super) tunnels: Late<TunnelServer>,
     /// The connections of the store to the other servers.
     peers: QuicPeers,
     /// Responds to the leader's calls about Plans.
@@ -77,7 +78,7 @@ pub(super) struct Machines {
 impl Machines {
     fn accept(&self, store: &Arc<RaftStore>) {
         let (endpoint, store) = (self.endpoint.clone(), Arc::clone(store));
-        let (tunnels, plans) = (Arc::clone(&self.tunnels), self.plans.clone());
+        let (tunnels, plans) = (self.tunnels.clone(), self.plans.clone());
         sampan_util::spawn(peers::accept(
             endpoint,
             (store, self.peers.clone()),
@@ -377,13 +378,12 @@ impl StoreOpener<'_> {
         let clock = machine::clock(data_dir)?;
         self.pki.set_time(machine::time(&clock));
         let listen = std::net::SocketAddr::new(self.settings.bind_address, self.port);
-        let mut config = EndpointConfig::new(
+        let config = EndpointConfig::new(
             listen,
             identity.clone(),
             machine::reset_key(data_dir)?,
             Arc::clone(&clock) as Arc<dyn Clock>,
         );
-        config.protocols = self.settings.node.protocols();
         let endpoint = Endpoint::bind(config).with_context(|| {
             format!("cannot listen on {listen} (UDP); choose another port with --https-listen-port")
         })?;
@@ -396,7 +396,7 @@ impl StoreOpener<'_> {
             addresses: names::for_machines(self.settings, self.port),
             sealing_keys,
             joined: Mutex::new(Some(joined)),
-            tunnels: Arc::default(),
+            tunnels: Late::default(),
             plans: self.process.plans.clone(),
             accepting: CancellationToken::new(),
         })

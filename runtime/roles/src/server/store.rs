@@ -25,7 +25,7 @@ const HOLD_CHECK: Duration = Duration::from_millis(500);
 const VOLATILE: [&str; 3] = [
     "/registry/coordination.k8s.io/leases/kube-node-lease/",
     "/registry/core/events/",
-    sampan_etcd::RENEWALS,
+    sampan_store::LEASE_RENEWALS,
 ];
 /// Keys whose values are encrypted on the disk.
 const SEALED: [&str; 2] = ["/registry/core/secrets/", sampan_join::SEALED_PREFIX];

@@ -56,7 +56,7 @@ pub(super) fn clean_up(machine: &Machine, data_dir: &Path) -> Result<(), Command
         )));
     }
     let runtime = match machine.is_this() {
-        true => linux::installed::remove_pods(data_dir)?,
+        true => linux::remove_pods(data_dir)?,
         false => Installed::read(&machine.path(data_dir)).map(|found| found.map(|path| machine.path(path))),
     };
     if let Some(runtime) = runtime {

@@ -55,6 +55,13 @@ pub(super) fn enabled(
     service: &InstalledService,
     started: Instant,
 ) -> Result<String, CommandError> {
+    if !machine.is_this() && Init::is_foreign(&machine.root) {
+        return Ok(format!(
+            "sampan is installed in {}, but will not start there: that machine has neither systemd nor OpenRC. Start it from a script \
+             of your own, and set data-dir in /etc/sampan/config.yaml.\n",
+            machine.root.display()
+        ));
+    }
     if !machine.is_this() {
         return Ok(format!(
             "sampan is installed in {}, and starts with that machine.\n",

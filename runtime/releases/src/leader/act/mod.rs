@@ -306,7 +306,7 @@ impl<'a> Shell<'a> {
             Effect::CompleteScaling(targets) => scaling::complete_scaling(release, targets).await?,
             Effect::CollectRecords => {
                 release.collect_records(at.status).await?;
-                // Version 0.5 has written inventories without an owner.
+                // An inventory that an earlier version has stored has no owner, or the Release.
                 release.own_inventory().await?;
             }
         }

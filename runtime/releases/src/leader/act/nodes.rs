@@ -45,19 +45,16 @@ pub(super) async fn distribute(
             supply.offline.push(format!("node {name} is offline"));
             continue;
         }
-        let has_images = !order.images.is_empty();
         let order = json!(order);
         let key = hashes::key(&json!([text(node, "/metadata/uid"), order]));
         if let Some(taken) = completed.get(&key) {
             supply.taken.extend(taken.iter().cloned());
             continue;
         }
-        let call = async move {
-            (name, key, has_images, node_call::call(&release.client, name, INSTALL, &order).await)
-        };
+        let call = async move { (name, key, node_call::call(&release.client, name, INSTALL, &order).await) };
         calls.push(call.boxed());
     }
-    for (node, key, has_images, response) in all(calls).await {
+    for (node, key, response) in all(calls).await {
         match response.map(serde_json::from_value::<Outcome>) {
             Ok(Ok(Outcome::Done(taken))) => {
                 supply.taken.extend(taken.iter().cloned());
@@ -66,7 +63,6 @@ pub(super) async fn distribute(
             Ok(Ok(Outcome::Working(what))) => supply.working.push(format!("node {node}: {what}")),
             Ok(Ok(Outcome::Failed(why))) => supply.failed.push(format!("node {node}: {why}")),
             Ok(Err(error)) => supply.working.push(format!("node {node}: {error}")),
-            Err(CallError::Unsupported) => supply.outdated.extend(has_images.then(|| node.to_owned())),
             Err(error) => supply.working.push(format!("node {node}: {}", chain(&error))),
         }
     }
@@ -88,7 +84,7 @@ pub(super) async fn send_stamp(
             continue;
         }
         match node_call::call(&release.client, name, STAMP, &notice).await {
-            Ok(_) | Err(CallError::Unsupported) => drop(completed.insert(key, Vec::new())),
+            Ok(_) => drop(completed.insert(key, Vec::new())),
             Err(CallError::Remote(why)) => obstacles.push(Obstacle::Failed(format!("node {name}: {why}"))),
             Err(error) => obstacles.push(Obstacle::Silent(format!("node {name}: {}", chain(&error)))),
         }
@@ -109,7 +105,7 @@ pub(super) async fn call_guards(release: &Release, task: guard::Task) -> Result<
             Ok(Ok(Answer { went_back: Some(why), .. })) => {
                 return Ok(Heard::WentBack(format!("node {name} has gone back without a server: {why}")));
             }
-            Ok(Ok(Answer { is_unsaved: false, .. })) | Err(CallError::Unsupported) => {}
+            Ok(Ok(Answer { is_unsaved: false, .. })) => {}
             Ok(Ok(Answer { is_unsaved: true, .. })) => {
                 heard = Heard::Silence(format!("node {name} cannot write what it needs after a power cut"));
             }
@@ -129,7 +125,6 @@ pub(super) async fn call_claims(
         Ok(Ok(data::Outcome::Failed(why))) => Err(Obstacle::Failed(format!("node {node}: {why}"))),
         Ok(Ok(outcome)) => Ok(outcome),
         Ok(Err(error)) => Err(Obstacle::Failed(format!("node {node}: {error}"))),
-        Err(error @ CallError::Unsupported) => Err(Obstacle::Failed(format!("node {node}: {error}"))),
         Err(error) => Err(Obstacle::Silent(format!("node {node}: {}", chain(&error)))),
     }
 }
@@ -149,8 +144,7 @@ pub(super) async fn confirm(
     }
     let mut unconfirmed = None;
     for (node, response) in all(calls).await {
-        // An earlier version cannot be asked, but it is connected, and so reports its pods itself.
-        if matches!(response, Ok(Value::Bool(true)) | Err(CallError::Unsupported)) {
+        if matches!(response, Ok(Value::Bool(true))) {
             confirmed.insert(node.clone());
         } else {
             unconfirmed.get_or_insert_with(|| node.clone());

@@ -127,7 +127,7 @@ pub(super) async fn changed_secrets(
         let keys =
             sampan_manifests::changed_keys(secret, &release.applier.get(&target).await?.unwrap_or_default());
         if !keys.is_empty() {
-            sentences.push(format!("The update changes {} in the Secret {}/{}; the annotation sampan.dev/generate keeps a key as it is", keys.join(", "), target.namespace.unwrap_or_default(), target.name));
+            sentences.push(format!("The update changes {} in the Secret {}/{}; if a key must stay as it is, name it in the annotation sampan.dev/generate", keys.join(", "), target.namespace.unwrap_or_default(), target.name));
         }
     }
     Ok(sentences)
@@ -138,8 +138,6 @@ pub(super) async fn directories(release: &Release, node: &str) -> Result<Vec<Dir
     let path = format!("{}?{}", directory::list_path(&escape(node)), directory::WITH_COPIES);
     match release.applier.request(Method::GET, &path, None).await {
         Ok(list) => Ok(serde_json::from_value(list).unwrap_or_default()),
-        // A node of version 0.4 neither lists nor recovers directories.
-        Err(error) if matches!(error.code(), 404 | 405) => Ok(Vec::new()),
         Err(error) => Err(Fault { kind: FaultKind::Transient, message: format!("node {node}: {error}") }),
     }
 }

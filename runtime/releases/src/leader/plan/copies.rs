@@ -113,7 +113,6 @@ pub(super) fn recall(turn: &mut Turn<'_>) -> Flow<()> {
                 return Ok(());
             }
             Err(Obstacle::Silent(_)) => return Ok(()),
-            // A node of version 0.6 keeps no such record.
             Ok(_) | Err(Obstacle::Failed(_)) => {}
         }
     }

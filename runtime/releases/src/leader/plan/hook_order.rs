@@ -56,7 +56,7 @@ pub(super) fn in_order(rendering: &Rendering, event: HookEvent, basis: Basis) ->
         (hook.weight, name, sampan_manifests::rank(text(object, "/kind")))
     });
     for same_weight in hooks.chunk_by_mut(|(.., one), (.., other)| one.weight == other.weight) {
-        // Helm would wait for such a Job in vain, but bundles that were made for sampan 0.5 may rely on this order.
+        // In Helm's order, such a Job would wait in vain for what it needs.
         if needs_later_hook(same_weight) {
             same_weight.sort_by_key(|(_, object, _)| is_awaited(object));
         }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use sampan_api::phases::ReleaseReason;
-
 use super::action::{Effect, Query};
 use super::stamps;
 use super::turn::{Flow, MIN_PAUSE, Milestone, NODE_WAIT, Turn, attempt, failed, pending};
@@ -33,8 +31,8 @@ pub(super) fn prepare(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> 
     let policy = turn.at.spec.post_build.as_ref().map(|post_build| post_build.undefined_variables);
     if !version.undefined.is_empty() && policy != Some(UndefinedVariables::Empty) {
         return failed(format!(
-            "these variables have neither a value nor a default: {}; give them values in the Release's \
-             postBuild.substitute or postBuild.substituteFrom, and the update goes on",
+            "these variables have neither a value nor a default: {}; give them values in the Secret \
+             kube-system/device-settings or in the Release's postBuild.substitute, and the update goes on",
             version.undefined.join(", ")
         ));
     }
@@ -55,13 +53,6 @@ pub(super) fn prepare(turn: &mut Turn<'_>, revision: &Revision) -> Flow<Report> 
     }
     let supply = turn.distribute(version, Task::Stage)?;
     supply.all()?;
-    if !supply.outdated.is_empty() {
-        let nodes = supply.outdated.join(", ");
-        let message =
-            format!("these nodes run an older sampan, and need `sampan bundle apply` themselves: {nodes}");
-        turn.warn(ReleaseReason::OutdatedNodes, message);
-        return Ok(Report::Prepared(Naming::Tags, BTreeSet::new()));
-    }
     pinned.extend(supply.taken.difference(&unchanged).cloned());
     Ok(Report::Prepared(Naming::Pinned, pinned))
 }

@@ -14,8 +14,6 @@ use crate::model::workloads::items;
 pub(crate) struct Supply {
     /// Nodes that need images and are not ready.
     pub(crate) offline: Vec<String>,
-    /// Nodes that need images of the bundle and know no releases.
-    pub(crate) outdated: Vec<String>,
     /// The plain names that have other content on a node.
     pub(crate) taken: BTreeSet<String>,
     pub(crate) working: Vec<String>,

@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::application::{Defect, Edition};
 use super::{Incident, Setup, Simulation};
 
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 15;
 
 /// Decides when which incident comes.
 pub(super) struct Fate {

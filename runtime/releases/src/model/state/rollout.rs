@@ -16,7 +16,7 @@ const MAX_ABANDONED: usize = 64;
 /// How many of them can still become good.
 const MAX_REPLACED: usize = 8;
 
-/// The progress at the sites. Servers of version 0.4 ignore it.
+/// The progress at the sites.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Rollout {

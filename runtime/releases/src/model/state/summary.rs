@@ -113,9 +113,7 @@ impl Status {
         let Some(failure) = self.failed.first() else { return false };
         match &self.source_error_cause {
             Some(SourceErrorCause::FailedBefore { digest }) => *digest == failure.digest,
-            Some(SourceErrorCause::Other) => false,
-            // Version 0.4 has stored only the message, which stays until this leader has checked the URL.
-            None => self.source_error.as_ref().is_some_and(|error| error.ends_with(&failure.message)),
+            Some(SourceErrorCause::Other) | None => false,
         }
     }
 
@@ -157,5 +155,16 @@ impl Status {
         } else {
             Progress::Failed("it was refused or replaced; see the events of the Release".to_owned())
         }
+    }
+
+    /// Whether a bundle is the running one, or on its way to the sites.
+    pub(crate) fn is_installed(&self, digest: &str) -> bool {
+        let rolling_out = self.next.iter().filter(|_| self.rollout.is_some()).map(|next| &next.revision);
+        self.current.iter().chain(rolling_out).any(|revision| revision.bundle.digest == digest)
+    }
+
+    /// Whether a bundle has failed after its switch.
+    pub(crate) fn has_failed_after_switch(&self, digest: &str) -> bool {
+        self.failed.iter().any(|failure| failure.digest == digest)
     }
 }

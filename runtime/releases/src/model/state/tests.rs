@@ -96,11 +96,10 @@ fn a_release_that_fails_after_the_switch_is_rolled_back_and_not_tried_again() {
         assert_eq!(events, ["Preparing", "Applying", "Failed", "RolledBack"]);
         let error = crate::sources::follow::SourceError::from(offer(&mut status, "2").unwrap_err());
         for (message, cause, phase) in [
-            ("reworded".to_owned(), Some(error.cause()), "RolledBack"),
             (error.to_string(), Some(SourceErrorCause::Other), "SourceError"),
-            // As version 0.4 has stored them.
+            // As version 0.4 has stored it.
             ("no route to host".to_owned(), None, "SourceError"),
-            (error.to_string(), None, "RolledBack"),
+            ("reworded".to_owned(), Some(error.cause()), "RolledBack"),
         ] {
             (status.source_error, status.source_error_cause) = (Some(message), cause);
             status.summarize(NOW);

@@ -382,6 +382,7 @@ async fn mount_point(
     destination: &Destination,
     known: Option<PathBuf>,
 ) -> Result<Option<PathBuf>, BackupError> {
+    #[allow(irrefutable_let_patterns, reason = "a build without S3 has no other kind of destination")]
     let Destination::Directory(directory) = destination.clone() else { return Ok(None) };
     let found =
         tokio::task::spawn_blocking(move || mounts::removable::find(&directory, known.as_deref())).await;
