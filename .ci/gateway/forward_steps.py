@@ -148,7 +148,8 @@ def readings_that_prometheus_has_are_not_set_aside_but_a_late_one_is(lab: Lab) -
     lab.kill_node()
     lab.publish(counted("repeated", range(8, 10)))
     lab.expect("the readings after the kill", samples, list(range(10)))
-    assert "skips repeated readings" in lab.log()
+    # The API may still serve the log of the container that was killed.
+    lab.wait("the line about the repeats", lambda: "skips repeated readings" in lab.log())
     assert {json.loads(line)["reading"].split()[1] for line in rejected.read_text().splitlines()} == {"n=-1"}
     rejected.unlink()
     lab.expect_no_problem()

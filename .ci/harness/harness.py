@@ -224,7 +224,9 @@ class Cluster:
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         """Ends the program."""
         if error:
-            failed(str(error) or repr(error), "".join(traceback.format_tb(error.__traceback__)))
+            frames = traceback.extract_tb(error.__traceback__)
+            # A bare assertion has no text, and a summary shows only the first line.
+            failed(str(error) or f"{error!r} at {frames[-1].name}: {frames[-1].line}", "".join(frames.format()))
         elif not STEPS:
             failed("the scenario has run no step")
         try:

@@ -331,12 +331,14 @@ async fn damage_a_server(stride: usize) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-async fn damage_an_agent(stride: usize) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "starts an agent some hundred times: .ci/deep card"]
+async fn an_agent_heals_or_says_so_in_all_cases() {
     let (server, client) = filled_server().await;
     let mut agent = joining("edge", &server);
     agent.spawn();
     node_ready(&client, &agent, "True").await;
-    let failures = Subject::new(agent, client).await.failures(stride).await;
+    let failures = Subject::new(agent, client).await.failures(1).await;
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
@@ -347,19 +349,7 @@ async fn a_server_heals_or_says_so_in_a_sample_of_cases() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn an_agent_heals_or_says_so_in_a_sample_of_cases() {
-    damage_an_agent(SAMPLE).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "starts a server some hundred times: .ci/deep card"]
 async fn a_server_heals_or_says_so_in_all_cases() {
     damage_a_server(1).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "starts an agent some hundred times: .ci/deep card"]
-async fn an_agent_heals_or_says_so_in_all_cases() {
-    damage_an_agent(1).await;
 }

@@ -477,7 +477,7 @@ impl Stage {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "waits for each kind of problem: .ci/deep diagnosis"]
 async fn each_kind_of_problem_shows_in_every_view_until_it_is_cured() {
     let cases: Vec<Case> =
         [of_machines(), of_pods(), of_runs(), of_resources()].into_iter().flatten().collect();

@@ -404,3 +404,34 @@ async fn a_release_tries_a_variable_from_a_config_map_and_goes_back_to_the_pod_t
     site.reaches("RolledBack", "version 2 failed").await;
     assert_eq!(sole_pod().await, second);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_brings_the_files_of_a_volume_and_takes_the_settings_of_its_device() {
+    let (vendor, cluster) = (Vendor::new(), Cluster::start().await);
+    let (site, data) = (Site(cluster.client().await), cluster.data_dir());
+    site.configure(json!({"minReady": "0s"})).await;
+    let settings = json!({"metadata": {"name": "device-settings"}, "stringData": {"ROOM": "cellar"}});
+    site.send("POST", "/api/v1/namespaces/kube-system/secrets", &settings).await.unwrap();
+    let container = json!({
+        "name": "c", "image": "sampan/toolbox", "command": ["cat", "/files/${ROOM}"],
+        "volumeMounts": [{"name": "files", "mountPath": "/files"}],
+    });
+    let volume = json!({"name": "files", "image": {"reference": "registry.invalid/files:1"}});
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "read"}, "spec": {
+        "template": {"spec": {"restartPolicy": "Never", "containers": [container], "volumes": [volume]}},
+    }});
+    std::fs::create_dir(vendor.path("files")).unwrap();
+    // Both versions have the same tag.
+    for version in ["1", "2"] {
+        std::fs::write(vendor.path("files/cellar"), version).unwrap();
+        let file = vendor.pack_with(
+            version,
+            std::slice::from_ref(&job),
+            &["--image=registry.invalid/files:1=files"],
+        );
+        assert_eq!(vendor.apply(&file, &data, &["--wait"]), None);
+        let pods = site.until(PODS, &|pods| pods["items"][1].is_null()).await;
+        let log = format!("{PODS}/{}/log", pods["items"][0]["metadata"]["name"].as_str().unwrap());
+        assert_eq!(site.get(&log).await.to_string(), version);
+    }
+}

@@ -324,6 +324,8 @@ async fn an_updater_uploads_only_newer_bundles_with_the_releases_signature() {
     assert_eq!(upload("updater", "", bundle(&stranger, "2")).await, 400);
     assert_eq!(upload("updater", "", good[..good.len() / 2].to_vec()).await, 400);
     assert_eq!(upload("updater", "?dryRun=All", good.clone()).await, 400);
+    let first = http::Request::post("/apis/sampan.dev/v1/releases/-/bundle").body(good.clone()).unwrap();
+    assert!(site.0.request_text(first).await.unwrap_err().to_string().contains("has a Release already"));
     assert!(site.get(RELEASE).await["status"]["available"].is_null());
     assert_eq!(upload("updater", "", good).await, 202);
     site.reaches("Ready", "version 2").await;

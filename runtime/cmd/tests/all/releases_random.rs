@@ -242,7 +242,7 @@ impl Game {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "makes dozens of releases: .ci/deep rollback"]
 async fn no_sequence_of_releases_loses_data_or_shows_a_broken_application_as_ready() {
     use Step::*;
     let seeds = std::env::var("RELEASE_SEEDS").unwrap_or_else(|_| "0..1".to_owned());

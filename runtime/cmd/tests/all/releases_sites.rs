@@ -136,9 +136,11 @@ async fn a_site_outlives_a_restore_and_stays_as_it_is_until_its_version_is_appli
 
     waits_for_a_secret(&api, &vendor, &data).await;
     let inventory = "/api/v1/namespaces/kube-system/configmaps/release.shop.site-a";
-    assert!(api.get(inventory).await.is_object());
     api.send("DELETE", RELEASE, &json!({})).await.unwrap();
-    api.until(inventory, &Value::is_null).await;
+    api.until(RELEASE, &Value::is_null).await;
+    let owners = api.get(inventory).await["metadata"]["ownerReferences"].take();
+    let uid = api.get("/api/v1/namespaces/site-a").await["metadata"]["uid"].take();
+    assert_eq!(owners, json!([{"apiVersion": "v1", "kind": "Namespace", "name": "site-a", "uid": uid}]));
     agent.stop();
     names_a_tag_that_it_keeps(&vendor, &agent);
     is_replaced(&api, &server).await;

@@ -47,6 +47,7 @@ fn bundle(directory: &Path, arguments: &str) -> Command {
     command
         .current_dir(directory)
         .env("SAMPAN_DATA_DIR", directory.join("none"))
+        .env("XDG_CACHE_HOME", directory.join("cache"))
         .env("DOCKER_CONFIG", directory);
     command.arg("bundle").args(arguments.split(' '));
     command

@@ -183,10 +183,16 @@ async fn crowds_harm_only_their_pod(cluster: &Cluster) {
         let _crowd = crowd(address, request).await;
         assert_unharmed(cluster).await;
     }
+    // A busy node does not read the requests in the order of their connections, so any client may be among the refused.
     let mut crowd = crowd(INGRESS, request).await;
-    let mut status = [0; 12];
-    crowd.last_mut().unwrap().read_exact(&mut status).await.unwrap();
-    assert_eq!(&status, b"HTTP/1.1 503");
+    let statuses = crowd.iter_mut().map(|client| {
+        Box::pin(async {
+            let mut status = [0; 12];
+            client.read_exact(&mut status).await.map(|_| status)
+        })
+    });
+    let (first_status, _) = futures::future::select_ok(statuses).await.unwrap();
+    assert_eq!(&first_status, b"HTTP/1.1 503");
     await_event(cluster, "hangs", "TooManyRequests").await;
     assert_unharmed(cluster).await;
     assert!(is_ready(&cluster.pods().await.get("hangs").await.unwrap()));
