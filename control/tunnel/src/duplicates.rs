@@ -3,9 +3,11 @@
 //! A node that opens a second connection closes the first within seconds, or has lost it. So if both still respond when
 //! the server is about to close the older one, there are two machines. They take turns, and each turn renews a mark on
 //! the Node, which the node controller removes when it has expired.
+//!
+//! Metered agents do not move to the leader, so two of them may stay with different servers. Their servers ask each other.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use http::Request;
@@ -19,13 +21,16 @@ const CLONED: &str = "sampan.dev/cloned";
 const CLONED_UNTIL: &str = "sampan.dev/cloned-until";
 
 /// How long a machine may take to respond.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A mark lasts this many times the interval between the last two turns, because agents back off.
 const GROWTH: u32 = 4;
 /// The shortest lifetime of a mark.
 const SHORTEST_MARK: Duration = Duration::from_secs(300);
 /// The longest lifetime of a mark. It exceeds the longest pause of an agent whose connection was replaced.
-const LONGEST_MARK: Duration = Duration::from_secs(45 * 60);
+pub(crate) const LONGEST_MARK: Duration = Duration::from_secs(45 * 60);
+
+/// The pause between two probes of clones that stay with different servers, whose traffic is metered.
+pub(crate) const RECHECK: Duration = Duration::from_mins(20);
 
 /// When each node's clone was last seen.
 #[derive(Default)]
@@ -42,18 +47,21 @@ impl Sightings {
 
 /// The addresses of two connections, sorted, if a machine responds on each of them.
 pub(crate) async fn two_machines(older: &Connection, newer: &Connection) -> Option<[IpAddr; 2]> {
+    let first = probe(older).await?;
+    pair(first, probe(newer).await?)
+}
+
+/// The addresses of two machines that respond at these sockets, sorted.
+pub(crate) fn pair(one: SocketAddr, other: SocketAddr) -> Option<[IpAddr; 2]> {
+    let [one, other] = [one, other].map(|socket| (socket.ip().to_canonical(), socket.port()));
     // Connections from the same address and port come from one socket, and so from one machine.
-    if older.remote() == newer.remote() {
-        return None;
-    }
-    let probes = async {
-        responds(older).await?;
-        responds(newer).await
-    };
-    tokio::time::timeout(PROBE_TIMEOUT, probes).await.ok()??;
-    let mut addresses = [older, newer].map(|connection| connection.remote().ip().to_canonical());
-    addresses.sort();
-    Some(addresses)
+    (one != other).then(|| [one.0.min(other.0), one.0.max(other.0)])
+}
+
+/// The remote socket of a connection, if a machine responds on it.
+pub(crate) async fn probe(connection: &Connection) -> Option<SocketAddr> {
+    tokio::time::timeout(PROBE_TIMEOUT, responds(connection)).await.ok()??;
+    Some(connection.remote())
 }
 
 /// Any response counts, whatever its status.
@@ -64,6 +72,13 @@ async fn responds(connection: &Connection) -> Option<()> {
 
 /// Marks a Node as cloned for `lifetime`. After a failure, the next turn tries again.
 pub(crate) async fn mark(api: &ApiServer, node: &str, [one, other]: [IpAddr; 2], lifetime: Duration) {
+    tracing::error!(
+        node,
+        %one,
+        %other,
+        "two machines have the identity of one node, as after a data directory was copied: start one of them with \
+         an empty --data-dir and a new token"
+    );
     let until = Timestamp::now().saturating_add(lifetime).unwrap_or(Timestamp::MAX);
     let annotations =
         serde_json::json!({CLONED: format!("{one},{other}"), CLONED_UNTIL: format!("{until:.0}")});

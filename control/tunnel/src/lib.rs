@@ -20,6 +20,7 @@ mod sites;
 pub mod streams;
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
@@ -267,6 +268,7 @@ impl TunnelServer {
         };
         let why = tokio::select! {
             why = serving => why,
+            never = self.find_clone_elsewhere(&connection, &api) => match never {},
             why = self.revoked(&peer) => {
                 connection.close(&why);
                 why
@@ -298,7 +300,7 @@ impl TunnelServer {
     /// Serves a stream of [`Purpose::Relay`] that another server opened: to a node of this process,
     /// or one that is connected here.
     pub async fn serve_relay(&self, stream: Stream) {
-        relay::serve(stream, |node| self.route(node)).await;
+        relay::serve(stream, |node| self.route(node), |node| self.settled(node)).await;
     }
 
     /// Registers a connection, which replaces an older one of the same node.
@@ -343,16 +345,32 @@ impl TunnelServer {
             }
         };
         older.close("replaced by a newer connection of the same node");
-        let (Some([one, other]), Some(api)) = (addresses, self.shared.api.get()) else { return };
-        tracing::error!(
-            node,
-            %one,
-            %other,
-            "two machines have the identity of one node, as after a data directory was copied: start one of them with \
-             an empty --data-dir and a new token"
-        );
+        let (Some(addresses), Some(api)) = (addresses, self.shared.api.get()) else { return };
         let lifetime = self.shared.nodes.lock().clones.record(node, Instant::now());
-        duplicates::mark(&api, node, [one, other], lifetime).await;
+        duplicates::mark(&api, node, addresses, lifetime).await;
+    }
+
+    /// Marks a metered node for as long as another server has a second machine with its name. Never returns.
+    async fn find_clone_elsewhere(&self, connection: &Connection, api: &ApiServer) -> Infallible {
+        let node = &connection.peer().name;
+        // A node that moves here closes its former connection in this time. A later clone is found by its own server.
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
+        while connection.is_metered()
+            && let Some(other) = relay::probe(&*self.shared.servers, &self.others(), node).await
+            && let Some(own) = duplicates::probe(connection).await
+            && let Some(addresses) = duplicates::pair(own, other)
+        {
+            duplicates::mark(api, node, addresses, duplicates::LONGEST_MARK).await;
+            tokio::time::sleep(duplicates::RECHECK).await;
+        }
+        std::future::pending().await
+    }
+
+    /// The node's main connection, if it is older than the time that a node takes to close one that it has left.
+    fn settled(&self, node: &str) -> Option<Connection> {
+        let nodes = self.shared.nodes.lock();
+        let entry = nodes.current(node).filter(|entry| entry.replaces_at <= Instant::now())?;
+        Some(entry.connection.clone())
     }
 
     fn unregister(&self, name: &str, id: u64) {

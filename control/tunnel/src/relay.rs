@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use sampan_apiserver::http1;
-use sampan_transport::{KeyId, Purpose, Stream, frame};
+use sampan_transport::{Connection, KeyId, Purpose, Stream, frame};
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, timeout};
 
 use crate::streams::{StreamMemory, StreamRequest};
-use crate::{LocalNode, NodeRoute, ServerInfo, Servers};
+use crate::{LocalNode, NodeRoute, ServerInfo, Servers, duplicates};
 
 /// Maximum size of a message, in bytes; a node's name is short.
 const LIMIT: usize = 4 << 10;
@@ -34,6 +36,8 @@ const MAX_CACHED: usize = 4096;
 enum RelayRequest {
     /// The rest of the stream is for this node.
     Node(String),
+    /// Asks whether this node has been connected for a while, and responds. The response is its socket, if so.
+    Probe(String),
 }
 
 /// The response to the first message. Variants are only ever appended.
@@ -113,13 +117,46 @@ async fn request_relay(servers: &dyn Servers, server: &ServerInfo, node: &str) -
     timeout(LOOKUP_TIMEOUT, asking).await.ok().flatten()
 }
 
-/// Serves a relay stream that another server opened.
-pub(super) async fn serve(mut stream: Stream, route: impl FnOnce(&str) -> Option<NodeRoute>) {
-    let Ok(Ok(Some(RelayRequest::Node(node)))) =
-        timeout(LOOKUP_TIMEOUT, frame::read(&mut stream, LIMIT)).await
-    else {
+/// The socket of a machine with this node's name that responds to one of `others`.
+pub(super) async fn probe(servers: &dyn Servers, others: &[ServerInfo], node: &str) -> Option<SocketAddr> {
+    for server in others {
+        let asking = async {
+            let mut stream = servers.open(server, Purpose::Relay).await.ok()?;
+            frame::write(&mut stream, &RelayRequest::Probe(node.to_owned()), LIMIT).await.ok()?;
+            frame::read::<SocketAddr, _>(&mut stream, LIMIT).await.ok()?
+        };
+        if let Ok(Some(socket)) = timeout(LOOKUP_TIMEOUT + duplicates::PROBE_TIMEOUT, asking).await {
+            return Some(socket);
+        }
+    }
+    None
+}
+
+/// Serves a relay stream that another server opened. `settled` gives the connection for a [`RelayRequest::Probe`].
+pub(super) async fn serve(
+    mut stream: Stream,
+    route: impl FnOnce(&str) -> Option<NodeRoute>,
+    settled: impl FnOnce(&str) -> Option<Connection>,
+) {
+    let Ok(Ok(Some(request))) = timeout(LOOKUP_TIMEOUT, frame::read(&mut stream, LIMIT)).await else {
         return;
     };
+    match request {
+        RelayRequest::Node(node) => carry(stream, node, route).await,
+        RelayRequest::Probe(node) => {
+            if let Some(connection) = settled(&node)
+                && let Some(socket) = duplicates::probe(&connection).await
+                && frame::write(&mut stream, &socket, LIMIT).await.is_ok()
+            {
+                // A stream that is only dropped is reset, and may lose the response.
+                drop(stream.shutdown().await);
+            }
+        }
+    }
+}
+
+/// Connects a stream with a node's kubelet.
+async fn carry(mut stream: Stream, node: String, route: impl FnOnce(&str) -> Option<NodeRoute>) {
     let memory = match StreamMemory::lease(&StreamRequest::Kubelet { node: node.clone() }) {
         Ok(memory) => memory,
         Err(error) => return tracing::debug!(%error, node, "a request to a kubelet is not relayed"),

@@ -280,11 +280,11 @@ pub fn node_endpoints<const N: usize>(authority: &Authority, name: &str) -> [End
 }
 
 pub fn metered_endpoint(authority: &Authority, name: &str) -> Endpoint {
-    let credentials = authority.credentials(
-        Role::Node,
-        name,
-        &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
-    );
+    metered_endpoint_with(authority, name, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+}
+
+pub fn metered_endpoint_with(authority: &Authority, name: &str, key: &KeyPair) -> Endpoint {
+    let credentials = authority.credentials(Role::Node, name, key);
     let (listen, identity) = ("127.0.0.1:0".parse().unwrap(), Identity::new(credentials).unwrap());
     let mut config = EndpointConfig::new(listen, identity, [7; 64], Arc::new(TestClock(None)));
     config.set_metered(None);

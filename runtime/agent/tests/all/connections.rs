@@ -101,14 +101,15 @@ async fn closing_a_nodes_second_connection_does_not_affect_the_first() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_main_connections_from_two_sockets_are_taken_for_two_machines() {
     let authority = Authority::new();
-    let [one] = servers(&authority, ["one"]).await;
+    let [one, two] = servers(&authority, ["one", "two"]).await;
+    set_servers(&[&one, &two], None);
     let nodes: Api<Node> = Api::all(one.admin());
-    for name in ["n1", "n2", "n3"] {
+    for name in ["n1", "n2", "n3", "n4", "n5"] {
         nodes.create(&PostParams::default(), &from(json!({"metadata": {"name": name}}))).await.unwrap();
     }
-    let addresses = vec![one.address()];
-    let target = Target { addresses, role: Role::Server, key: Some(one.key), allow_tcp: false };
-    let connect = async |node: &Endpoint| {
+    let connect_to = async |server: &TestServer, node: &Endpoint| {
+        let addresses = vec![server.address()];
+        let target = Target { addresses, role: Role::Server, key: Some(server.key), allow_tcp: false };
         let connection = node.connect(&target).await.unwrap();
         // A response shows that the server has registered the connection.
         streams::ask(&connection, &StreamRequest::Known).await.unwrap();
@@ -120,6 +121,7 @@ async fn only_main_connections_from_two_sockets_are_taken_for_two_machines() {
         });
         connection
     };
+    let connect = async |node: &Endpoint| connect_to(&one, node).await;
 
     // Node n1 opens two connections for pods at once. Each has a socket of its own, as with TCP.
     let sockets: [Endpoint; 3] = node_endpoints(&authority, "n1");
@@ -135,6 +137,14 @@ async fn only_main_connections_from_two_sockets_are_taken_for_two_machines() {
     let (replaced, line, _clones) =
         (connect(&original).await, connect(&original).await, connect(&clone).await);
     streams::ask(&line, &StreamRequest::Line).await.unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let metered = ["n5", "n5", "n4", "n4"].map(|name| metered_endpoint_with(&authority, name, &key));
+    // Node n5 moves to the second server, and no longer responds on the connection that it has left.
+    let addresses = vec![one.address()];
+    let target = Target { addresses, role: Role::Server, key: Some(one.key), allow_tcp: false };
+    let _moved = (metered[0].connect(&target).await.unwrap(), connect_to(&two, &metered[1]).await);
+    // Node n4 has two metered machines, each with a server of its own.
+    let _apart = (connect(&metered[2]).await, connect_to(&two, &metered[3]).await);
 
     let mark = async |name| {
         let mut annotations = nodes.get(name).await.unwrap().metadata.annotations?;
@@ -144,7 +154,8 @@ async fn only_main_connections_from_two_sockets_are_taken_for_two_machines() {
         eventually("the older one is closed", || async { connection.close_reason() }).await;
     }
     assert_eq!(eventually("the last node is marked", || mark("n3")).await, "127.0.0.1,127.0.0.1");
-    assert_eq!([mark("n1").await, mark("n2").await], [None, None]);
+    assert_eq!(eventually("the metered clones are marked", || mark("n4")).await, "127.0.0.1,127.0.0.1");
+    assert_eq!([mark("n1").await, mark("n2").await, mark("n5").await], [None, None, None]);
     assert_eq!(line.close_reason(), None);
     assert_eq!(kept.map(|connection| connection.close_reason()), [None, None, None]);
 }
