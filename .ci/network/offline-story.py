@@ -76,7 +76,8 @@ def application(app: str, image: str, version: int, port: int, switches: Path) -
     Its Service leads to `port`, by a name that changes with each version.
     """
     script = (
-        f"echo {version} >/data/index.html; httpd -p {PORT} -h /data; until rm /site/fill-{app} 2>/dev/null; do sleep 1; done; "
+        f"echo {version} >/data/index.html; echo version {version}; httpd -p {PORT} -h /data; "
+        f"until rm /site/fill-{app} 2>/dev/null; do sleep 1; done; "
         "head -c 3000000 /dev/zero >/data/cache; sleep 999999"
     )
     probe = {"exec": {"command": ["test", "-e", f"/site/{app}-{version}"]}, "periodSeconds": 2, "timeoutSeconds": 20}
@@ -300,6 +301,14 @@ class Story(Cluster):
             )
             self.eventually("it is gone at the other site too", lambda: not has_switched("cut"))
         self.both_serve("both sites serve the right version")
+        if not gets_ready:
+            self.reconnect()
+            logs = [self.failure_logs(site) for site in SITES]
+            check("both sites have the log of the failed pod", logs, [[[f"version {self.version}"]]] * len(SITES))
+
+    def failure_logs(self, site: str) -> list[list[str]]:
+        status = self.api().get(f"/apis/sampan.dev/v1/namespaces/site-{site}/sitereleases/{site}")["status"]
+        return [container["lines"] for container in status["failureLogs"]["containers"]]
 
     def probes(self, app: str) -> None:
         self.set_switch(f"{app}-{self.expected[app]}", False)

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::model::calls::guard::{INTERRUPTED, Progress, Terms};
 use crate::model::health::{Clock, Limits, Sample, TimedTrial, Verdict};
-use crate::model::state::{ProbationLimits, ProbationTally, Stopwatch};
+use crate::model::state::{ContainerLog, ProbationLimits, ProbationTally, Stopwatch};
 
 /// What a node stores of an update.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,9 @@ pub(crate) struct State {
     pub(crate) stage: Stage,
     /// Whether all of the new version has come to the node. If not, its failure says nothing about it.
     is_complete: bool,
+    /// The logs of the pods that the node has removed by going back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) logs: Vec<ContainerLog>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +54,7 @@ pub(crate) struct Judge {
 
 impl State {
     pub(crate) fn new(terms: Terms) -> Self {
-        Self { terms, stage: Stage::Armed, is_complete: false }
+        Self { terms, stage: Stage::Armed, is_complete: false, logs: Vec::new() }
     }
 
     /// Takes in what the leader has found.

@@ -6,6 +6,7 @@ pub(crate) mod endings;
 pub(crate) mod hashes;
 pub(crate) mod health;
 pub(crate) mod judge;
+pub(crate) mod logs;
 pub(crate) mod package;
 pub(crate) mod serving;
 pub(crate) mod spec;

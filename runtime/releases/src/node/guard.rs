@@ -136,7 +136,8 @@ impl Guard {
                     answer.went_back = Some(why);
                 }
             }
-            (Task::Ask { .. }, _) => {}
+            (Task::Logs { id }, Some(state)) if state.terms.id == id => answer.logs = state.logs,
+            (Task::Ask { .. } | Task::Logs { .. }, _) => {}
         }
         // What the leader takes for the node's state must be what starts after a power cut. After the switch a failure
         // holds nothing up: the rollback may be the cure for a full disk.
@@ -239,6 +240,10 @@ impl Guard {
                 "RolledBack",
                 format!("Went back from version {} of release {release}: {why}", state.terms.version),
             );
+            // After a power cut the verdict is repeated, and the pods may be gone by then.
+            if matches!(stage, Stage::WentBack(_)) && state.logs.is_empty() {
+                state.logs = super::logs::of_failed(&self.stand_in, &self.neighbours, &state.terms).await;
+            }
             state.stage = stage;
         }
         checkpoint.set_state(&json!(state));

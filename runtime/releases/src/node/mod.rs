@@ -3,6 +3,7 @@
 mod checks;
 mod guard;
 mod installer;
+mod logs;
 mod stamps;
 
 pub use checks::{confirm_route, probe_route};

@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use futures::FutureExt as _;
 use kube::api::{Api, LogParams};
 use sampan_api::meta::ObjectMeta;
 use sampan_manifests::Target;
 use sampan_manifests::inspect::Inspector;
-use sampan_readiness::{owns, pod_readiness, pod_selector, readiness};
+use sampan_readiness::{owns, pod_selector, readiness};
 use sampan_rollout::node_call;
 use sampan_util::error::chain;
 use sampan_volumes::names::VOLUME_NODE;
@@ -20,18 +19,10 @@ use crate::api::{Release, escape, optional};
 use crate::leader::plan::{Look, Workload};
 use crate::model::calls::PROBE;
 use crate::model::health::{self, Culprit};
+use crate::model::logs::{MAX_BYTES, MAX_LINES, MAX_LOGS, Run, TIMEOUT, failed_runs};
 use crate::model::serving::{Depth, Findings};
 use crate::model::state::ContainerLog;
 use crate::model::workloads::{is_observed, items, text};
-
-/// How many containers' logs a status keeps, how many lines of each, and how many characters of a line.
-const MAX_LOGS: usize = 3;
-const MAX_LINES: i64 = 20;
-const MAX_LINE_LENGTH: usize = 200;
-/// The most bytes that are read of a log.
-const MAX_LOG_BYTES: i64 = 64 << 10;
-/// How long a rollback waits for one log.
-const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Adds a look at each of these objects.
 pub(super) async fn look(
@@ -198,20 +189,8 @@ pub(super) async fn logs(release: &Release, targets: &[Target]) -> Result<Vec<Co
     let mut logs = Vec::new();
     for target in targets {
         let Some(Workload { pods, .. }) = workload(release, target).await? else { continue };
-        // Replicas fail alike, so the newest one stands for all.
-        let failed =
-            pods.iter().filter(|pod| !pod_readiness(pod).is_ready() || sampan_readiness::restarts(pod) > 0);
-        let Some(pod) = failed.max_by_key(|pod| text(pod, "/metadata/creationTimestamp")) else { continue };
-        let containers =
-            items(pod, "/status/initContainerStatuses").iter().chain(items(pod, "/status/containerStatuses"));
-        for container in containers {
-            let has_succeeded = container.pointer("/state/terminated/exitCode") == Some(&json!(0));
-            let is_ready = container.get("ready") == Some(&json!(true));
-            let has_restarted = container.pointer("/lastState/terminated").is_some();
-            if has_succeeded || (is_ready && !has_restarted) {
-                continue;
-            }
-            logs.extend(log(release, pod, container).await);
+        for run in failed_runs(&pods) {
+            logs.extend(log(release, &run).await);
             if logs.len() >= MAX_LOGS {
                 return Ok(logs);
             }
@@ -220,21 +199,15 @@ pub(super) async fn logs(release: &Release, targets: &[Target]) -> Result<Vec<Co
     Ok(logs)
 }
 
-/// The end of the log of a container's last run that has ended, or else of its present one.
-async fn log(release: &Release, pod: &Value, container: &Value) -> Option<ContainerLog> {
-    let namespace = text(pod, "/metadata/namespace");
-    let name = text(pod, "/metadata/name");
-    let has_restarted = container.pointer("/lastState/terminated").is_some();
+async fn log(release: &Release, run: &Run<'_>) -> Option<ContainerLog> {
     let parameters = LogParams {
-        container: Some(text(container, "/name").to_owned()),
-        previous: has_restarted && container.pointer("/state/running").is_some(),
-        tail_lines: Some(MAX_LINES),
-        limit_bytes: Some(MAX_LOG_BYTES),
+        container: Some(run.container.to_owned()),
+        previous: run.is_previous,
+        tail_lines: Some(MAX_LINES.into()),
+        limit_bytes: Some(MAX_BYTES.into()),
         ..LogParams::default()
     };
-    let pods = Api::<k8s_openapi::api::core::v1::Pod>::namespaced(release.client.clone(), namespace);
-    let log = tokio::time::timeout(LOG_TIMEOUT, pods.logs(name, &parameters)).await.ok()?.ok()?;
-    let lines: Vec<String> = log.lines().map(|line| line.chars().take(MAX_LINE_LENGTH).collect()).collect();
-    let name = format!("{namespace}/{name}/{}", text(container, "/name"));
-    (!lines.is_empty()).then_some(ContainerLog { name, lines })
+    let pods = Api::<k8s_openapi::api::core::v1::Pod>::namespaced(release.client.clone(), run.namespace);
+    let log = tokio::time::timeout(TIMEOUT, pods.logs(run.pod, &parameters)).await.ok()?.ok()?;
+    run.excerpt(&log)
 }

@@ -18,8 +18,9 @@ use crate::model::calls::CONFIRM;
 use crate::model::calls::guard::{self, Answer, GUARD};
 use crate::model::calls::install::{INSTALL, Order, Outcome};
 use crate::model::calls::stamps::{Notice, STAMP};
-use crate::model::hashes;
+use crate::model::state::ContainerLog;
 use crate::model::workloads::{is, text};
+use crate::model::{hashes, logs};
 
 /// How many nodes are called at a time.
 const CONCURRENT_CALLS: usize = 16;
@@ -113,6 +114,26 @@ pub(super) async fn call_guards(release: &Release, task: guard::Task) -> Result<
         }
     }
     Ok(heard)
+}
+
+/// The logs that one of the site's nodes has kept when it went back from the revision with this ID.
+pub(super) async fn kept_logs(
+    release: &Release,
+    id: String,
+) -> Result<Option<Vec<ContainerLog>>, ReleaseError> {
+    let order = json!(guard::Order { release: release.name.clone(), task: guard::Task::Logs { id } });
+    let mut nodes = release.nodes().await?;
+    nodes.retain(|node| is(node, "Ready"));
+    for node in &nodes {
+        let call = node_call::call(&release.client, text(node, "/metadata/name"), GUARD, &order);
+        if let Ok(Ok(response)) = tokio::time::timeout(logs::TIMEOUT, call).await
+            && let Ok(answer) = serde_json::from_value::<Answer>(response)
+            && !answer.logs.is_empty()
+        {
+            return Ok(Some(answer.logs.iter().take(logs::MAX_LOGS).map(logs::bounded).collect()));
+        }
+    }
+    Ok(None)
 }
 
 /// Has a node work on the data of claims.

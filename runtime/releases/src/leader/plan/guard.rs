@@ -21,7 +21,7 @@ use crate::model::{hashes, serving};
 const ASK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Identifies a revision to nodes.
-pub(super) fn id_of(revision: &Revision) -> String {
+pub(crate) fn id_of(revision: &Revision) -> String {
     hashes::key(&json!([revision.bundle.digest, revision.variables]))
 }
 

@@ -44,6 +44,7 @@ pub(super) use self::action::{
 pub(super) use self::change::{Change, apply_all};
 pub(super) use self::claims::{has_claim, mounts, name_of, ordinal};
 pub(super) use self::displaced::{displaced, exclusive};
+pub(super) use self::guard::id_of;
 pub(super) use self::hooks::HOOKS_ID;
 pub(super) use self::look::{Look, ReadyPods, Workload};
 pub(super) use self::settings::{groups, reads_at_start, with_refresh};

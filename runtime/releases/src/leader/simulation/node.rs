@@ -372,7 +372,7 @@ impl Node {
                     return Heard::WentBack(why.clone());
                 }
             }
-            (Task::Ask { .. }, _) => {}
+            (Task::Ask { .. } | Task::Logs { .. }, _) => {}
         }
         Heard::Nothing
     }

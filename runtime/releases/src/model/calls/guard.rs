@@ -4,6 +4,7 @@ use sampan_agent::stand_in::ObjectName;
 use serde::{Deserialize, Serialize};
 
 use super::ports::GuardedPort;
+use crate::model::state::ContainerLog;
 
 /// The name of the call.
 pub(crate) const GUARD: &str = "releases/guard";
@@ -26,6 +27,8 @@ pub(crate) enum Task {
     Arm(Terms),
     /// Asks whether the node has gone back from the revision with this ID.
     Ask { id: String, progress: Progress },
+    /// Asks for the logs that the node has kept when it went back from the revision with this ID.
+    Logs { id: String },
     /// The update and its probation are over, or the servers have gone back too.
     Disarm,
 }
@@ -75,4 +78,7 @@ pub(crate) struct Answer {
     pub(crate) went_back: Option<String>,
     /// Whether it has failed to write the previous version to its disk.
     pub(crate) is_unsaved: bool,
+    /// The result of [`Task::Logs`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) logs: Vec<ContainerLog>,
 }
