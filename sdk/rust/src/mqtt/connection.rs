@@ -14,6 +14,8 @@ use crate::net::{Link, Pollable};
 
 /// A connection that has lasted so long is not one that the broker accepts only to drop it.
 const STABLE: Duration = Duration::from_secs(30);
+/// The most memory that the input keeps while it is empty.
+const SPARE_BYTES: usize = 128 << 10;
 
 pub(super) struct Connection {
     link: Box<dyn Link>,
@@ -103,7 +105,11 @@ impl Connection {
             self.skip();
             event = match Packet::take(&mut self.input, session.options.max_packet_bytes) {
                 Ok(None) => break,
-                Ok(Some(packet)) => session.receive(&packet, now)?,
+                Ok(Some(packet)) => {
+                    // The message will be a further copy of the packet.
+                    self.input.shrink_to(SPARE_BYTES.max(2 * self.input.len()));
+                    session.receive(&packet, now)?
+                }
                 // A broker of MQTT 3.1.1 does not know the limit, and would send the message on every connection.
                 Err(error) if error.kind() == ErrorKind::FileTooLarge => {
                     let Some((packet, size)) = Packet::beginning(&self.input) else { break };
@@ -136,6 +142,13 @@ impl Connection {
             self.answer = None;
         } else if bytes.is_empty() && self.answer.is_some_and(Deadline::passed) {
             return Err(silence());
+        }
+        // Growing step by step would take up to twice the memory of a large message.
+        if self.input.len() + bytes.len() > self.input.capacity().max(SPARE_BYTES)
+            && let Some((_, size)) = Packet::beginning(&self.input)
+            && size <= session.options.max_packet_bytes as usize
+        {
+            self.input.reserve_exact((size + bytes.len()).saturating_sub(self.input.len()));
         }
         self.input.extend(bytes);
         Ok(())
