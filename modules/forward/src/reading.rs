@@ -1,5 +1,7 @@
 //! A reading, which Telegraf calls a metric, and its stored form. Pure.
 
+use std::borrow::Cow;
+
 use sampan_telegraf::config::Filter;
 use sampan_telegraf::{Series, Tags};
 
@@ -72,16 +74,25 @@ impl Value {
 
 impl Reading {
     /// What a plugin's filter leaves of the reading, if that has a field.
-    pub fn filtered(&self, filter: &Filter<'_>) -> Option<Self> {
+    pub fn into_filtered(mut self, filter: &Filter<'_>) -> Option<Self> {
         if !filter.selects(&self.series) {
             return None;
         }
-        let fields: Vec<_> =
-            self.fields.iter().filter(|(name, _)| filter.allows_field(name)).cloned().collect();
-        if fields.is_empty() {
+        self.series = filter.modify(&self.series);
+        self.fields.retain(|(name, _)| filter.allows_field(name));
+        (!self.fields.is_empty()).then_some(self)
+    }
+
+    /// The same for a reading that others need too. A wide one takes much memory, so it is copied only for a change.
+    pub fn filtered(&self, filter: &Filter<'_>) -> Option<Cow<'_, Self>> {
+        if !filter.selects(&self.series) || self.fields.is_empty() {
             return None;
         }
-        Some(Self { series: filter.modify(&self.series), fields, time: self.time })
+        let keeps_fields = self.fields.iter().all(|(name, _)| filter.allows_field(name));
+        if keeps_fields && filter.modify(&self.series) == self.series {
+            return Some(Cow::Borrowed(self));
+        }
+        self.clone().into_filtered(filter).map(Cow::Owned)
     }
 
     /// Adds a field, or replaces the value of the one with this name.

@@ -35,6 +35,11 @@ pub enum Subject {
     Unusable(String),
 }
 
+/// A copy of as much of a payload as its line needs: of a larger one, enough to tell that it is too large.
+pub fn kept_part(payload: &[u8]) -> Vec<u8> {
+    payload.get(..=MAX_PAYLOAD_BYTES).unwrap_or(payload).to_vec()
+}
+
 pub struct Rejected {
     path: PathBuf,
     capacity: u64,

@@ -1,7 +1,7 @@
 //! The newest value of each series, in Prometheus' text format. Pure.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::time::Duration;
 
 use sampan_telegraf::Tags;
@@ -15,6 +15,8 @@ use crate::reading::{Reading, Value, encode_series};
 /// The most memory for the samples, and what one takes without its name and labels.
 const MAX_BYTES: usize = 1 << 20;
 const SAMPLE_BYTES: usize = 80;
+/// Room for the head of the response, which the server puts before the text.
+const HEAD_BYTES: usize = 1 << 10;
 
 #[derive(Default)]
 pub struct Samples {
@@ -75,8 +77,15 @@ impl Samples {
     }
 
     pub fn render(&self, config: &Exporter) -> String {
-        // Growing step by step would take twice the memory.
-        let mut text = String::with_capacity(self.bytes);
+        // Growing step by step would take twice the memory, and so would an estimate of the size.
+        let mut length = Length(HEAD_BYTES);
+        _ = self.write(config, &mut length);
+        let mut text = String::with_capacity(length.0);
+        _ = self.write(config, &mut text);
+        text
+    }
+
+    fn write(&self, config: &Exporter, text: &mut impl fmt::Write) -> fmt::Result {
         let mut family = "";
         for (key, sample) in &self.all {
             let name = key.split('{').next().unwrap_or_default();
@@ -88,15 +97,25 @@ impl Samples {
                     (false, true) => "gauge",
                     (false, false) => "untyped",
                 };
-                _ = writeln!(text, "# TYPE {name} {kind}");
+                writeln!(text, "# TYPE {name} {kind}")?;
             }
-            _ = write!(text, "{} {}", key.strip_suffix("{}").unwrap_or(key), sample.value);
+            write!(text, "{} {}", key.strip_suffix("{}").unwrap_or(key), sample.value)?;
             if config.has_timestamps {
-                _ = write!(text, " {}", sample.time.div_euclid(1_000_000));
+                write!(text, " {}", sample.time.div_euclid(1_000_000))?;
             }
-            text.push('\n');
+            writeln!(text)?;
         }
-        text
+        Ok(())
+    }
+}
+
+/// Counts the bytes of a text.
+struct Length(usize);
+
+impl fmt::Write for Length {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.0 += text.len();
+        Ok(())
     }
 }
 
@@ -165,5 +184,7 @@ mod tests {
         let mut add = |id| samples.add(&reading(&format!("m,id={id} f=1")), &config, Duration::ZERO);
         assert!((0..20_000).position(|id| !add(id)).is_some_and(|count| count > 10_000));
         assert!(add(0));
+        let text = samples.render(&config);
+        assert_eq!(text.capacity(), text.len() + HEAD_BYTES);
     }
 }

@@ -13,7 +13,7 @@ use crate::format::parser::Limit;
 use crate::format::topic::Topic;
 use crate::format::{Parsed, json};
 use crate::reading::Reading;
-use crate::rejected::Subject;
+use crate::rejected::{Subject, kept_part};
 use crate::windows::{Refusal, nanoseconds};
 
 const MAX_PAYLOAD_BYTES: usize = 256 << 10;
@@ -116,7 +116,7 @@ impl Pipeline {
     pub fn set_aside(&mut self, message: &Message, reason: &str, now: Now) {
         let subject = Subject::Message(
             message.topic.clone(),
-            message.payload.clone(),
+            kept_part(&message.payload),
             Some(arrival_time(message, now)),
         );
         self.rejected.add(&subject, reason, now.running);
@@ -130,7 +130,7 @@ impl Pipeline {
         identities: &mut Identities,
         now: Now,
     ) -> Result<(), (Vec<u8>, String)> {
-        let refuse = |reason: &str| (message.payload.clone(), reason.to_owned());
+        let refuse = |reason: &str| (kept_part(&message.payload), reason.to_owned());
         if message.payload.len() > MAX_PAYLOAD_BYTES {
             return Err(refuse("it is larger than 256 KiB"));
         }
@@ -208,7 +208,7 @@ impl Pipeline {
             reading.series.tags.insert(key.clone(), topic.name.to_owned());
         }
         topic.apply(&mut reading);
-        let Some(reading) = reading.filtered(&input.filter) else { return };
+        let Some(reading) = reading.into_filtered(&input.filter) else { return };
         let Some(reading) = self.processors.before_aggregators(reading) else { return };
         let is_dropped = self.windows.drops(&reading);
         if identities.is_current {

@@ -105,7 +105,7 @@ impl Processor {
         if !self.filter.selects(&reading.series) {
             return Some(reading);
         }
-        let mut reading = reading.filtered(&self.filter)?;
+        let mut reading = reading.filtered(&self.filter)?.into_owned();
         for step in &self.steps {
             if let Some(name) = step.apply(&mut reading)
                 && !self.has_warned
