@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use sampan_engine::artifact::{Artifact, ArtifactKind};
 use sampan_engine::engine::{EngineClass, Engines};
 use sampan_images::Flavor;
+use sampan_wasi::Slot;
 use tokio_util::sync::CancellationToken;
 use wasmtime::component;
 use wasmtime_wasi::{I32Exit, p1};
@@ -15,14 +16,14 @@ use wasmtime_wasi_http::handler::ProxyPre;
 use crate::container::variables::Environment;
 use crate::guest::mismatch::InterfaceMismatch;
 use crate::guest::program::{CommandPre, HandlerPre, Imports, Program, RunMode, SpinV1Pre};
-use crate::guest::{CoreGuest, Guest, P2_VERSION, P3_VERSION, candidates, files, sockets};
+use crate::guest::{CoreGuest, Guest, HasGuest as _, P2_VERSION, P3_VERSION, candidates, files, sockets};
 use crate::interfaces::{self, custom::CustomInterfaces};
 
 /// Links images; several requests for the same image share the work.
 pub(crate) struct Programs {
     core: wasmtime::Linker<CoreGuest>,
-    command: component::Linker<Guest>,
-    handler: component::Linker<Guest>,
+    command: component::Linker<Slot>,
+    handler: component::Linker<Slot>,
     custom: CustomInterfaces,
     linked: Mutex<HashMap<String, Weak<Program>>>,
 }
@@ -126,7 +127,7 @@ fn link_artifact(
     Ok(Program { run, config, imports, pre, mismatch, others, optimised: OnceLock::new(), superseded })
 }
 
-fn entry_point(flavor: Flavor, pre: component::InstancePre<Guest>) -> wasmtime::Result<RunMode> {
+fn entry_point(flavor: Flavor, pre: component::InstancePre<Slot>) -> wasmtime::Result<RunMode> {
     Ok(match flavor {
         Flavor::HttpP2 => {
             RunMode::Handler(match wasmtime_wasi_http::p2::bindings::ProxyPre::new(pre.clone()) {
@@ -148,14 +149,9 @@ fn entry_point(flavor: Flavor, pre: component::InstancePre<Guest>) -> wasmtime::
     })
 }
 
-fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Linker<Guest>> {
+fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Linker<Slot>> {
     let mut linker = component::Linker::new(engine);
-    wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
-    wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
-    if engine.get_concurrency_support() {
-        wasmtime_wasi::p3::add_to_linker(&mut linker)?;
-        wasmtime_wasi_http::p3::add_to_linker(&mut linker)?;
-    }
+    sampan_wasi::add_to_linker(&mut linker)?;
     sockets::add_to_linker(&mut linker)?;
     files::add_to_linker(linker.allow_shadowing(true))?;
     crate::guest::request_headers::define(&mut linker.instance(&format!("wasi:http/types@{P2_VERSION}"))?)?;
@@ -169,14 +165,14 @@ fn component_linker(engine: &wasmtime::Engine) -> wasmtime::Result<component::Li
 
 /// Lets instances read their container's environment, of which wasmtime's function would need a copy for each.
 fn define_environment(
-    linker: &mut component::Linker<Guest>,
+    linker: &mut component::Linker<Slot>,
     version: &str,
     read: fn(&Guest) -> Environment,
 ) -> wasmtime::Result<()> {
     linker
         .instance(&format!("wasi:cli/environment@{version}"))?
-        .func_wrap("get-environment", move |store: wasmtime::StoreContextMut<'_, Guest>, (): ()| {
-            Ok((read(store.data()),))
+        .func_wrap("get-environment", move |store: wasmtime::StoreContextMut<'_, Slot>, (): ()| {
+            Ok((read(store.data().guest()),))
         })
 }
 

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use sampan_trace::Parent;
+use sampan_wasi::Slot;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{TaskGroupHook, TaskGroupId};
 
-use super::Guest;
+use super::HasGuest as _;
 
 /// See the module's description.
 pub(crate) enum CurrentSpan {
@@ -45,12 +46,12 @@ impl CurrentSpan {
     }
 
     /// Gives a span to the next concurrent call of the guest, and to all tasks which that creates.
-    pub(crate) fn set_for_next_call(mut store: StoreContextMut<'_, Guest>, parent: Parent) {
-        let tasks = match &store.data().outgoing.span {
+    pub(crate) fn set_for_next_call(mut store: StoreContextMut<'_, Slot>, parent: Parent) {
+        let tasks = match &store.data().guest().outgoing.span {
             Self::ByTask(tasks) => tasks.clone(),
             Self::Fixed(_) => {
                 let tasks = TaskSpans::default();
-                store.data_mut().outgoing.span = Self::ByTask(tasks.clone());
+                store.data_mut().guest_mut().outgoing.span = Self::ByTask(tasks.clone());
                 store.task_group_hook(tasks.clone());
                 tasks
             }

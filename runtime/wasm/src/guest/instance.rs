@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use sampan_wasi::Slot;
 use wasmtime::Store;
 use wasmtime_wasi::{I32Exit, WasiCtxBuilder};
 
 use super::files::CoreFiles;
 use super::program::CommandPre;
-use super::{CoreGuest, Guest, HostState};
+use super::{CoreGuest, Guest, HasGuest as _, HostState};
 use crate::account::{Accounted, InstanceAccount, enforce};
 use crate::container::profile::{Sampler, Subject};
 use crate::container::{Container, Launch};
@@ -46,7 +47,7 @@ impl<'a> InstanceContext<'a> {
     ///
     /// # Errors
     /// When the engine has no fuel (a bug of this program).
-    pub(crate) fn into_store(mut self, engine: &wasmtime::Engine) -> wasmtime::Result<Store<Guest>> {
+    pub(crate) fn into_store(mut self, engine: &wasmtime::Engine) -> wasmtime::Result<Store<Slot>> {
         let Stdio { stdin, stdout, stderr } = self.streams.clone();
         let guest = Guest::new(
             self.wasi.stdin(stdin).stdout(stdout).stderr(stderr).build(),
@@ -56,7 +57,7 @@ impl<'a> InstanceContext<'a> {
             self.launch.clone(),
             self.account,
         );
-        limited_store(engine, guest, self.container, self.subject)
+        limited_store(engine, Slot(Box::new(guest)), self.container, self.subject)
     }
 }
 
@@ -104,22 +105,22 @@ async fn core(
 }
 
 async fn p2(
-    pre: &wasmtime_wasi::p2::bindings::CommandPre<Guest>,
+    pre: &wasmtime_wasi::p2::bindings::CommandPre<Slot>,
     start: InstanceContext<'_>,
 ) -> wasmtime::Result<()> {
     let mut store = start.into_store(pre.engine())?;
     let command = pre.instantiate_async(&mut store).await?;
-    store.data_mut().account.started();
+    store.data_mut().guest_mut().account.started();
     command.wasi_cli_run().call_run(&mut store).await?.map_err(|()| I32Exit(1).into())
 }
 
 async fn p3(
-    pre: &wasmtime_wasi::p3::bindings::CommandPre<Guest>,
+    pre: &wasmtime_wasi::p3::bindings::CommandPre<Slot>,
     start: InstanceContext<'_>,
 ) -> wasmtime::Result<()> {
     let mut store = start.into_store(pre.engine())?;
     let command = pre.instantiate_async(&mut store).await?;
-    store.data_mut().account.started();
+    store.data_mut().guest_mut().account.started();
     let result =
         store.run_concurrent(async |accessor| command.wasi_cli_run().call_run(accessor).await).await??;
     result.map_err(|()| I32Exit(1).into())

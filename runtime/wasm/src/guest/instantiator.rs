@@ -4,12 +4,13 @@
 use std::io;
 use std::sync::Arc;
 
+use sampan_wasi::Slot;
 use wasmtime::Store;
 use wasmtime::component::Instance;
 
 use super::instance::InstanceContext;
 use super::program::Program;
-use super::{Guest, HostState};
+use super::{HasGuest as _, HostState};
 use crate::account::{InstanceAccount, Priority, Shortage, WaitQueue};
 use crate::container::{Container, Launch};
 use crate::record::Records;
@@ -98,13 +99,13 @@ impl Instantiator {
     ///
     /// # Errors
     /// When the program is a core module, or its instantiation fails.
-    pub(crate) async fn instantiate(&self) -> wasmtime::Result<(Store<Guest>, Instance)> {
+    pub(crate) async fn instantiate(&self) -> wasmtime::Result<(Store<Slot>, Instance)> {
         let launch = self.launch().await?;
         let account = self.wait_for_room(&launch, Priority::Normal).await?;
         let Some(pre) = &self.program.fastest().pre else { wasmtime::bail!("the module is not a component") };
         let mut store = self.start(&launch, account).into_store(pre.engine())?;
         let instance = pre.instantiate_async(&mut store).await?;
-        store.data_mut().account.started();
+        store.data_mut().guest_mut().account.started();
         Ok((store, instance))
     }
 }

@@ -3,11 +3,12 @@
 //! A missing import is defined as a function that traps, because SDKs import many interfaces that a program never calls.
 
 use sampan_images::{Flavor, SPIN_V1_INTERFACE, TRIGGERS, foreign_handler_cure as cure};
+use sampan_wasi::Slot;
 use wasmtime::component::types::{ComponentFunc, ComponentItem};
 use wasmtime::component::{Component, Linker, LinkerInstance, ResourceType};
 use wasmtime::{Engine, ExternType, Module};
 
-use super::{CoreGuest, Guest, P2_VERSION, P3_VERSION};
+use super::{CoreGuest, P2_VERSION, P3_VERSION};
 
 /// How many names a message lists.
 const MAX_LISTED: usize = 24;
@@ -66,7 +67,7 @@ impl InterfaceMismatch {
     /// # Errors
     /// As above.
     pub(crate) fn of_component(
-        linker: &mut Linker<Guest>,
+        linker: &mut Linker<Slot>,
         component: &Component,
         flavor: Flavor,
     ) -> wasmtime::Result<Self> {
@@ -128,7 +129,7 @@ impl Stubs<'_> {
     /// but it refuses a second definition.
     fn define(
         &mut self,
-        within: &mut LinkerInstance<'_, Guest>,
+        within: &mut LinkerInstance<'_, Slot>,
         (name, shown): (&str, &str),
         item: &ComponentItem,
     ) -> wasmtime::Result<()> {
@@ -166,7 +167,7 @@ impl Stubs<'_> {
 }
 
 fn define_trap(
-    instance: &mut LinkerInstance<'_, Guest>,
+    instance: &mut LinkerInstance<'_, Slot>,
     name: &str,
     function: &ComponentFunc,
     message: String,

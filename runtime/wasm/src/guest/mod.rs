@@ -20,6 +20,7 @@ mod lifecycle;
 pub(crate) mod mismatch;
 pub(crate) mod program;
 pub(crate) mod request_headers;
+mod slot;
 pub(crate) mod sockets;
 
 use std::any::Any;
@@ -40,6 +41,7 @@ pub(crate) use self::host_state::{HostState, SqliteLoadError, SqliteLoader};
 use self::http::Outgoing;
 pub(crate) use self::http::fail_at_end;
 pub(crate) use self::instantiator::Instantiator;
+pub(crate) use self::slot::HasGuest;
 use crate::account::{Accounted, InstanceAccount};
 use crate::container::calls::Depth;
 use crate::container::{Container, Launch};
@@ -60,7 +62,7 @@ pub(crate) fn host_panic(payload: &(dyn Any + Send)) -> String {
     format!("the host panicked while it ran this guest: {}", text.unwrap_or("no message"))
 }
 
-/// The state of a component's store.
+/// The state of a component's store, in its [`sampan_wasi::Slot`].
 pub(crate) struct Guest {
     wasi: WasiCtx,
     table: ResourceTable,
@@ -159,16 +161,6 @@ impl Drop for Guest {
             // A body that is shorter than its stated length is aborted.
             drop(std::mem::replace(body, unused).finish(None));
         }
-    }
-}
-
-impl Accounted for Guest {
-    fn accounted(&mut self) -> (&mut InstanceAccount, &mut ResourceTable) {
-        (&mut self.account, &mut self.table)
-    }
-
-    fn open_files(&mut self) -> usize {
-        self.count_files()
     }
 }
 

@@ -7,13 +7,14 @@ use std::sync::{Arc, OnceLock};
 
 use sampan_engine::ArtifactSourceError;
 use sampan_images::{ImageConfig, SPIN_V1_HANDLER, SPIN_V1_INTERFACE};
+use sampan_wasi::Slot;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 use wasmtime::component::{ComponentExportIndex, InstancePre};
 use wasmtime_wasi_http::handler::ProxyPre;
 
+use super::CoreGuest;
 use super::mismatch::InterfaceMismatch;
-use super::{CoreGuest, Guest};
 
 /// A linked command.
 #[derive(Clone)]
@@ -21,22 +22,22 @@ pub(crate) enum CommandPre {
     /// A core module for preview 1.
     Core(wasmtime::InstancePre<CoreGuest>),
     /// A component of WASI 0.2.
-    P2(wasmtime_wasi::p2::bindings::CommandPre<Guest>),
+    P2(wasmtime_wasi::p2::bindings::CommandPre<Slot>),
     /// A component of WASI 0.3.
-    P3(wasmtime_wasi::p3::bindings::CommandPre<Guest>),
+    P3(wasmtime_wasi::p3::bindings::CommandPre<Slot>),
 }
 
 /// A linked HTTP handler.
 pub(crate) enum HandlerPre {
     /// One of `wasi:http`.
-    Wasi(ProxyPre<Guest>),
+    Wasi(ProxyPre<Slot>),
     /// One of Spin 1.
     SpinV1(SpinV1Pre),
 }
 
 /// A linked component with the HTTP handler of Spin 1.
 pub(crate) struct SpinV1Pre {
-    pub pre: InstancePre<Guest>,
+    pub pre: InstancePre<Slot>,
     pub export: ComponentExportIndex,
 }
 
@@ -74,7 +75,7 @@ pub(crate) struct Program {
     /// What it imports beyond WASI.
     pub imports: Imports,
     /// The linked component, for the triggers that call its other exports; `None` for a core module.
-    pub pre: Option<InstancePre<Guest>>,
+    pub pre: Option<InstancePre<Slot>>,
     /// Its imports and exports that the node does not serve.
     pub mismatch: InterfaceMismatch,
     /// The further components of an application.
@@ -102,7 +103,7 @@ pub(crate) enum LoadError {
 
 impl SpinV1Pre {
     /// `None` if the component exports the handler neither as our import makes it, nor as Spin's tools do.
-    pub(crate) fn new(pre: &InstancePre<Guest>) -> Option<Self> {
+    pub(crate) fn new(pre: &InstancePre<Slot>) -> Option<Self> {
         let component = pre.component();
         let export = match component.get_export_index(None, SPIN_V1_INTERFACE) {
             Some(interface) => component.get_export_index(Some(&interface), "handle-request"),

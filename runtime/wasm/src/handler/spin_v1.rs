@@ -4,12 +4,12 @@
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderName, HeaderValue, StatusCode};
 use sampan_util::bounded;
+use sampan_wasi::Slot;
 use wasmtime::component::{ComponentType, Lift, Lower, TypedFunc};
 use wasmtime::{Result, Store, format_err};
 use wasmtime_wasi_http::WasiBody;
 
 use super::bodies::{MAX_BODY_BYTES, full, plain};
-use crate::guest::Guest;
 use crate::guest::program::SpinV1Pre;
 
 type Pairs = Vec<(String, String)>;
@@ -57,7 +57,7 @@ struct Response {
 pub(super) struct SpinV1(TypedFunc<(Request,), (Response,)>);
 
 impl SpinV1 {
-    pub(super) async fn instantiate(linked: &SpinV1Pre, store: &mut Store<Guest>) -> Result<Self> {
+    pub(super) async fn instantiate(linked: &SpinV1Pre, store: &mut Store<Slot>) -> Result<Self> {
         let instance = linked.pre.instantiate_async(&mut *store).await?;
         instance.get_typed_func(store, linked.export).map(Self)
     }
@@ -65,7 +65,7 @@ impl SpinV1 {
     /// Calls the guest. After an error, the instance must be dropped.
     pub(super) async fn call(
         &self,
-        store: &mut Store<Guest>,
+        store: &mut Store<Slot>,
         request: http::Request<WasiBody>,
     ) -> Result<http::Response<WasiBody>> {
         let (head, body) = request.into_parts();

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use sampan_wasi::Slot;
 use wasmtime::component::{Accessor, ComponentType, HasSelf, Lower};
 use wasmtime::{Result, StoreContextMut};
 
@@ -10,7 +11,7 @@ use self::bindings::wasi::config::store::{self, Error};
 use self::compat::fermyon::spin::variables::{self as spin_v2, Error as SpinError};
 use self::compat::spin::variables::variables as spin_v3;
 use crate::container::{Launch, config};
-use crate::guest::Guest;
+use crate::guest::{Guest, HasGuest as _};
 
 /// The types and traits that wasmtime generates.
 #[allow(unreachable_pub, dead_code, reason = "generated code")]
@@ -84,8 +85,8 @@ enum SpinV1Error {
 
 /// Defines Spin 1's name for its variables.
 pub(super) fn define_spin_v1(instance: &mut super::Instance<'_>) -> Result<()> {
-    instance.func_wrap_async("get-config", |store: StoreContextMut<'_, Guest>, (name,): (String,)| {
-        let launch = store.data().launch.clone();
+    instance.func_wrap_async("get-config", |store: StoreContextMut<'_, Slot>, (name,): (String,)| {
+        let launch = store.data().guest().launch.clone();
         Box::new(async move {
             let value = config::get(&launch, name.clone()).await.map_err(|error| error.to_string());
             let value = value.and_then(|value| value.ok_or_else(|| format!("no variable for {name:?}")));
@@ -96,8 +97,8 @@ pub(super) fn define_spin_v1(instance: &mut super::Instance<'_>) -> Result<()> {
 
 impl spin_v3::Host for Guest {}
 
-impl spin_v3::HostWithStore<Guest> for HasSelf<Guest> {
-    async fn get(host: &Accessor<Guest, Self>, name: String) -> Result<Result<String, SpinError>> {
+impl spin_v3::HostWithStore<Slot> for HasSelf<Guest> {
+    async fn get(host: &Accessor<Slot, Self>, name: String) -> Result<Result<String, SpinError>> {
         let launch = host.with(|mut access| access.get().launch.clone());
         Ok(variable(&launch, name).await)
     }

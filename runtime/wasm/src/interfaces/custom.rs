@@ -8,11 +8,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use sampan_cri::{ContainerConfig, PodRef};
+use sampan_wasi::Slot;
 use wasmtime::component::LinkerInstance;
 
 use super::{Instance, series};
 use crate::guest::holders::{Granted, Holders, UnitHeld};
-use crate::guest::{Caller, CustomStates, Guest};
+use crate::guest::{Caller, CustomStates, Guest, HasGuest as _};
 
 /// A WIT interface that the embedding program provides to guests.
 ///
@@ -149,7 +150,8 @@ impl fmt::Debug for CustomInterfaces {
 }
 
 /// The guest's state for an interface; the first call creates it.
-fn host<I: Interface>(guest: &mut Guest) -> &mut I::Host {
+fn host<I: Interface>(slot: &mut Slot) -> &mut I::Host {
+    let guest = slot.guest_mut();
     let has_state = |custom: &CustomStates| custom.states.iter().any(|state| state.is::<State<I>>());
     if !guest.custom.as_ref().is_some_and(has_state) {
         create_state::<I>(guest);

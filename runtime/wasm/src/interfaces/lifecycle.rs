@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use sampan_cri::ProblemCause;
+use sampan_wasi::Slot;
 use tokio_util::sync::CancellationToken;
 use wasmtime::Result;
 use wasmtime::component::{Accessor, HasSelf, Resource};
@@ -63,8 +64,8 @@ impl shutdown::Host for Guest {
     }
 }
 
-impl shutdown::HostWithStore<Guest> for HasSelf<Guest> {
-    async fn wait(host: &Accessor<Guest, Self>) -> Result<()> {
+impl shutdown::HostWithStore<Slot> for HasSelf<Guest> {
+    async fn wait(host: &Accessor<Slot, Self>) -> Result<()> {
         let stop = host.with(|mut access| access.get().container().stop.clone());
         stop.cancelled().await;
         Ok(())

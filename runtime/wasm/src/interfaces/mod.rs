@@ -25,14 +25,15 @@ mod tls;
 mod toolbox;
 mod trace;
 
+use sampan_wasi::Slot;
 use wasmtime::component::{Component, HasSelf, Linker, LinkerInstance, Resource};
 
 use self::custom::CustomInterfaces;
 use crate::container::variables::Adapter;
-use crate::guest::Guest;
 use crate::guest::program::Imports;
+use crate::guest::{Guest, HasGuest as _};
 
-type Instance<'a> = LinkerInstance<'a, Guest>;
+type Instance<'a> = LinkerInstance<'a, Slot>;
 type Define = fn(&mut Instance<'_>) -> wasmtime::Result<()>;
 
 const SHUTDOWN: &str = "sampan:lifecycle/shutdown@0.1.0";
@@ -43,7 +44,7 @@ const READINESS: &str = "sampan:lifecycle/readiness@0.1.0";
 /// The function that defines a generated interface.
 macro_rules! define {
     ($($interface:ident)::+ $(, $options:expr)?) => {
-        |instance| $($interface)::+::add_to_linker_instance::<_, HasSelf<Guest>>(instance, $($options,)? |guest| guest)
+        |instance| $($interface)::+::add_to_linker_instance::<_, HasSelf<Guest>>(instance, $($options,)? Slot::guest_mut)
     };
 }
 
@@ -147,7 +148,7 @@ fn find(import: &str) -> Option<(&'static str, Define)> {
 /// # Errors
 /// When the linker has one of them already.
 pub(crate) fn define(
-    linker: &mut Linker<Guest>,
+    linker: &mut Linker<Slot>,
     component: &Component,
     custom: &CustomInterfaces,
 ) -> wasmtime::Result<Imports> {

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use sampan_wasi::Slot;
 use wasmtime::Result;
 use wasmtime::component::{Accessor, HasSelf, Resource};
 
@@ -82,11 +83,8 @@ impl v2::store::HostSecret for Guest {
     }
 }
 
-impl v2::store::HostWithStore<Guest> for HasSelf<Guest> {
-    async fn get(
-        host: &Accessor<Guest, Self>,
-        key: String,
-    ) -> Result<Result<Resource<Secret>, SecretsError>> {
+impl v2::store::HostWithStore<Slot> for HasSelf<Guest> {
+    async fn get(host: &Accessor<Slot, Self>, key: String) -> Result<Result<Resource<Secret>, SecretsError>> {
         let secret = get(host.with(|mut access| access.get().launch.clone()), key).await;
         host.with(|mut access| push_resource(access.get(), secret))
     }
@@ -94,8 +92,8 @@ impl v2::store::HostWithStore<Guest> for HasSelf<Guest> {
 
 impl v2::reveal::Host for Guest {}
 
-impl v2::reveal::HostWithStore<Guest> for HasSelf<Guest> {
-    async fn reveal(host: &Accessor<Guest, Self>, secret: Resource<Secret>) -> Result<SecretValue> {
+impl v2::reveal::HostWithStore<Slot> for HasSelf<Guest> {
+    async fn reveal(host: &Accessor<Slot, Self>, secret: Resource<Secret>) -> Result<SecretValue> {
         host.with(|mut access| Ok(access.get().table().get(&secret)?.0.clone()))
     }
 }

@@ -7,7 +7,7 @@ use sampan_trace::{Parent, Span, TRACEPARENT, TRACESTATE};
 use wasmtime::component::{Resource, ResourceType};
 
 use super::{Instance, delete};
-use crate::guest::{CurrentSpan, Guest};
+use crate::guest::{CurrentSpan, Guest, HasGuest as _};
 
 /// The resource `span`. It stays a parent after its end, for the work that follows a response.
 struct RequestSpan {
@@ -20,22 +20,23 @@ type Head = (String, String, String, String);
 
 pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
     instance.resource("span", ResourceType::host::<RequestSpan>(), |mut store, number| {
-        delete(store.data_mut(), Resource::<RequestSpan>::new_own(number))
+        delete(store.data_mut().guest_mut(), Resource::<RequestSpan>::new_own(number))
     })?;
-    instance.func_wrap("is-enabled", |store, (): ()| Ok((store.data().container().tracer.is_some(),)))?;
+    instance
+        .func_wrap("is-enabled", |store, (): ()| Ok((store.data().guest().container().tracer.is_some(),)))?;
     instance.func_wrap("begin", |mut store, head: Head| {
-        let guest = store.data_mut();
+        let guest = store.data_mut().guest_mut();
         let span = begin(guest, head);
         Ok((span.map(|span| guest.table().push(span)).transpose()?,))
     })?;
     instance.func_wrap("[method]span.enter", |mut store, (span,): (Resource<RequestSpan>,)| {
-        let guest = store.data_mut();
+        let guest = store.data_mut().guest_mut();
         let parent = guest.table().get(&span)?.parent.clone();
         guest.outgoing.span = CurrentSpan::Fixed(Some(parent));
         Ok(())
     })?;
     instance.func_wrap("[method]span.end", |mut store, (span, status): (Resource<RequestSpan>, u16)| {
-        if let Some(mut open) = store.data_mut().table().get_mut(&span)?.open.take()
+        if let Some(mut open) = store.data_mut().guest_mut().table().get_mut(&span)?.open.take()
             && let Ok(status) = StatusCode::from_u16(status)
         {
             open.set_status(status);
@@ -43,7 +44,7 @@ pub(super) fn define(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
         Ok(())
     })?;
     instance.func_wrap("leave", |mut store, (): ()| {
-        store.data_mut().outgoing.span = CurrentSpan::Fixed(None);
+        store.data_mut().guest_mut().outgoing.span = CurrentSpan::Fixed(None);
         Ok(())
     })
 }

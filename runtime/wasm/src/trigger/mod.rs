@@ -10,12 +10,13 @@ use std::time::Duration;
 use futures::FutureExt as _;
 pub(crate) use sampan_mqtt_delivery::inbox::Outcome;
 use sampan_mqtt_wire::Message;
+use sampan_wasi::Slot;
 use wasmtime::Store;
 use wasmtime::component::{ComponentNamedList, Instance, Lift, Lower};
 
 use self::status::Status;
 use crate::account::{CpuMetered, is_overload, timeout_without_waits, visiting};
-use crate::guest::{Guest, Instantiator};
+use crate::guest::{HasGuest as _, Instantiator};
 use crate::interfaces::messaging::bindings::wasmcloud::messaging0_2_0::types as v2;
 use crate::interfaces::messaging::bindings::wasmcloud::messaging0_3_0::types as v3;
 use crate::interfaces::messaging::bindings::{CronError, CronMetadata, MqttError, MqttMetadata};
@@ -109,7 +110,7 @@ impl Callee {
                 .map_err(|_| (Outcome::NoRoom, format!("no instance could be started within {seconds} s")))?
                 .map_err(trapped)?;
         // Otherwise a message that needs too much memory would end the container again after each restart.
-        store.data_mut().account.fail_alone();
+        store.data_mut().guest_mut().account.fail_alone();
         let has_tasks = store.engine().get_concurrency_support();
         let input = input.clone();
         let guest = Box::pin(async move { invoke(&mut store, instance, &input).await });
@@ -131,7 +132,7 @@ fn trapped(error: wasmtime::Error) -> Failure {
 }
 
 async fn invoke(
-    store: &mut Store<Guest>,
+    store: &mut Store<Slot>,
     instance: Instance,
     input: &Input,
 ) -> wasmtime::Result<Result<(), Failure>> {
@@ -166,7 +167,7 @@ async fn invoke(
 
 /// Calls a function of the component, or of one of its interfaces, that returns `result<_, E>`.
 async fn call_export<A, E>(
-    store: &mut Store<Guest>,
+    store: &mut Store<Slot>,
     instance: Instance,
     interface: Option<&str>,
     name: &str,

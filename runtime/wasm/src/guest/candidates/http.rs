@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use sampan_wasi::Slot;
 use wasmtime::component::{ComponentType, Lift, Lower, Resource};
 use wasmtime::{Result, format_err};
 use wasmtime_wasi_http::p2::HeaderError;
@@ -17,7 +18,7 @@ use wasmtime_wasi_http::p2::bindings::http::types::{
 use wasmtime_wasi_http::{WasiHttp, WasiHttpCtxView, WasiHttpView};
 
 use super::{Instance, Store};
-use crate::guest::{Guest, borrow};
+use crate::guest::borrow;
 
 /// Defines a function whose body has the guest's HTTP state.
 macro_rules! define {
@@ -82,7 +83,7 @@ impl From<Error> for ErrorCode {
 }
 
 fn define_final_types(instance: &mut Instance<'_>) -> Result<()> {
-    types::add_to_linker_instance::<_, WasiHttp>(instance, &LinkOptions::default().into(), Guest::http)?;
+    types::add_to_linker_instance::<_, WasiHttp>(instance, &LinkOptions::default().into(), Slot::http)?;
     crate::guest::request_headers::define(instance)
 }
 

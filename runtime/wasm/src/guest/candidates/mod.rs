@@ -7,6 +7,7 @@
 mod http;
 
 use sampan_images::{RC_2023_10_18, RC_2023_11_10};
+use sampan_wasi::Slot;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Component, HasSelf, Linker, LinkerInstance, Resource, ResourceTable};
 use wasmtime_wasi::clocks::{WasiClocks, WasiClocksView};
@@ -14,10 +15,10 @@ use wasmtime_wasi::p2::DynPollable;
 use wasmtime_wasi::p2::bindings::clocks::monotonic_clock;
 use wasmtime_wasi::p2::bindings::io::{error, poll, streams};
 
-use super::Guest;
+use super::HasGuest as _;
 
-type Instance<'a> = LinkerInstance<'a, Guest>;
-type Store<'a> = StoreContextMut<'a, Guest>;
+type Instance<'a> = LinkerInstance<'a, Slot>;
+type Store<'a> = StoreContextMut<'a, Slot>;
 type Define = fn(&mut Instance<'_>) -> wasmtime::Result<()>;
 
 /// The adapters, with their interfaces and versions.
@@ -35,7 +36,7 @@ const ADAPTERS: [(&str, &str, Define); 7] = [
 ///
 /// # Errors
 /// When the linker refuses a definition.
-pub(crate) fn define(linker: &mut Linker<Guest>, component: &Component) -> wasmtime::Result<()> {
+pub(crate) fn define(linker: &mut Linker<Slot>, component: &Component) -> wasmtime::Result<()> {
     linker.allow_shadowing(true);
     for (name, _) in component.component_type().imports(component.engine()) {
         let wanted = name.split_once('@');
@@ -49,7 +50,7 @@ pub(crate) fn define(linker: &mut Linker<Guest>, component: &Component) -> wasmt
 }
 
 fn define_clock(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    monotonic_clock::add_to_linker_instance::<_, WasiClocks>(instance, Guest::clocks)?;
+    monotonic_clock::add_to_linker_instance::<_, WasiClocks>(instance, Slot::clocks)?;
     instance.func_wrap("subscribe", |mut store: Store<'_>, (when, is_absolute): (u64, bool)| {
         let mut clocks = store.data_mut().clocks();
         Ok((if is_absolute {
@@ -61,20 +62,22 @@ fn define_clock(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
 }
 
 fn define_poll(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    poll::add_to_linker_instance::<_, HasSelf<ResourceTable>>(instance, Guest::table)?;
+    poll::add_to_linker_instance::<_, HasSelf<ResourceTable>>(instance, |slot| slot.guest_mut().table())?;
     instance.func_wrap_async(
         "poll-list",
         |mut store: Store<'_>, (list,): (Vec<Resource<DynPollable>>,)| {
-            Box::new(async move { Ok((poll::Host::poll(store.data_mut().table(), list).await?,)) })
+            Box::new(
+                async move { Ok((poll::Host::poll(store.data_mut().guest_mut().table(), list).await?,)) },
+            )
         },
     )?;
     instance.func_wrap_async("poll-one", |mut store: Store<'_>, (one,): (Resource<DynPollable>,)| {
-        Box::new(async move { poll::HostPollable::block(store.data_mut().table(), one).await })
+        Box::new(async move { poll::HostPollable::block(store.data_mut().guest_mut().table(), one).await })
     })
 }
 
 /// The resource `error` had no interface of its own yet.
 fn define_streams(instance: &mut Instance<'_>) -> wasmtime::Result<()> {
-    error::add_to_linker_instance::<_, HasSelf<ResourceTable>>(instance, Guest::table)?;
-    streams::add_to_linker_instance::<_, HasSelf<ResourceTable>>(instance, Guest::table)
+    error::add_to_linker_instance::<_, HasSelf<ResourceTable>>(instance, |slot| slot.guest_mut().table())?;
+    streams::add_to_linker_instance::<_, HasSelf<ResourceTable>>(instance, |slot| slot.guest_mut().table())
 }

@@ -93,7 +93,7 @@ macro_rules! for_version {
             Ok(types::DirectoryEntry { type_: file_type(listed.kind), name })
         }
 
-        fn define_metadata(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+        fn define_metadata(instance: &mut LinkerInstance<'_, Slot>) -> wasmtime::Result<()> {
             use types::{Advice, NewTimestamp as Time, PathFlags};
             method!(instance, "advise", |this, _: u64, _: u64, _: Advice| this.advise());
             method!(instance, "get-flags", |this| Ok(access_flags(&this)));
@@ -124,7 +124,7 @@ macro_rules! for_version {
             Ok(())
         }
 
-        fn define_names(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+        fn define_names(instance: &mut LinkerInstance<'_, Slot>) -> wasmtime::Result<()> {
             method!(instance, "create-directory-at", |this, path: String| with guest {
                 let locks = guest.files.locks.clone();
                 let open = DotLocks::candidates(path.as_ref(), guest.open_handles());

@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustix::io::Errno;
+use sampan_wasi::Slot;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
 
@@ -23,7 +24,7 @@ use self::descriptor::Descriptor;
 pub(crate) use self::methods::inode;
 pub(crate) use self::p1::{CoreFiles, add_to_core_linker, errno};
 pub(crate) use self::streams::read_range;
-use super::{Guest, P2_VERSION, P3_VERSION};
+use super::{Guest, HasGuest as _, P2_VERSION, P3_VERSION};
 use crate::account::reserve_descriptor;
 use crate::fs::lock::DotLocks;
 use crate::fs::{FileId, Handle, OpenFlags};
@@ -52,7 +53,7 @@ impl Files {
 ///
 /// # Errors
 /// When the linker does not allow shadowing.
-pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+pub(crate) fn add_to_linker(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     p2::define(&mut common(linker, P2_VERSION)?)?;
     if linker.engine().get_concurrency_support() {
         p3::define(&mut common(linker, P3_VERSION)?)?;
@@ -64,18 +65,18 @@ pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
 ///
 /// # Errors
 /// As above.
-pub(crate) fn define_2023_10_18(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+pub(crate) fn define_2023_10_18(instance: &mut LinkerInstance<'_, Slot>) -> wasmtime::Result<()> {
     define_resource::<Descriptor>(instance, "descriptor")?;
     p2::define(instance)?;
     p2::define_open_with_modes(instance)
 }
 
 /// Defines what both versions have in common; returns the interface `types`.
-fn common<'a>(linker: &'a mut Linker<Guest>, version: &str) -> wasmtime::Result<LinkerInstance<'a, Guest>> {
+fn common<'a>(linker: &'a mut Linker<Slot>, version: &str) -> wasmtime::Result<LinkerInstance<'a, Slot>> {
     linker.instance(&format!("wasi:filesystem/preopens@{version}"))?.func_wrap_async(
         "get-directories",
-        |mut store: StoreContextMut<'_, Guest>, (): ()| {
-            Box::new(async move { Ok((store.data_mut().directories().await?,)) })
+        |mut store: StoreContextMut<'_, Slot>, (): ()| {
+            Box::new(async move { Ok((store.data_mut().guest_mut().directories().await?,)) })
         },
     )?;
     let mut types = linker.instance(&format!("wasi:filesystem/types@{version}"))?;
@@ -84,11 +85,11 @@ fn common<'a>(linker: &'a mut Linker<Guest>, version: &str) -> wasmtime::Result<
 }
 
 fn define_resource<T: Send + 'static>(
-    types: &mut LinkerInstance<'_, Guest>,
+    types: &mut LinkerInstance<'_, Slot>,
     name: &str,
 ) -> wasmtime::Result<()> {
     types.resource(name, ResourceType::host::<T>(), |mut store, number| {
-        store.data_mut().table.delete(Resource::<T>::new_own(number))?;
+        store.data_mut().guest_mut().table.delete(Resource::<T>::new_own(number))?;
         Ok(())
     })
 }
@@ -134,14 +135,14 @@ impl Guest {
 
 /// Begins `open-at`. The caller puts the result into the table.
 fn open_at(
-    store: &mut StoreContextMut<'_, Guest>,
+    store: &mut StoreContextMut<'_, Slot>,
     this: &Receiver,
     path: String,
     flags: OpenFlags,
 ) -> wasmtime::Result<impl Future<Output = io::Result<Descriptor>> + use<>> {
     let is_allowed = reserve_descriptor(store);
-    let directory = store.data().descriptor(this)?;
-    let streams = store.data().files.streams.clone();
+    let directory = store.data().guest().descriptor(this)?;
+    let streams = store.data().guest().files.streams.clone();
     Ok(async move {
         if !is_allowed {
             // There is no error code for too many open files.

@@ -10,6 +10,7 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use rustix::fs::FileType;
 use rustix::io::Errno;
+use sampan_wasi::Slot;
 use tokio::sync::oneshot;
 use wasmtime::component::{
     Accessor, ComponentNamedList, Destination, FutureReader, Lift, LinkerInstance, Lower, Source,
@@ -28,26 +29,26 @@ use crate::fs::lock::DotLocks;
 use crate::fs::{
     FileId, FileKind, LastLink, Listed, Metadata, NewTime, OpenFlags, Position, Times, Timestamp,
 };
-use crate::guest::Guest;
+use crate::guest::{Guest, HasGuest as _};
 
 /// The bytes of one read. They are kept until the guest takes them.
 const READ_BYTES: usize = 16 << 10;
 
-type Store<'a> = StoreContextMut<'a, Guest>;
+type Store<'a> = StoreContextMut<'a, Slot>;
 /// How a stream has ended.
 type StreamOutcome = Result<(), ErrorCode>;
 
 for_version!();
 
-pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+pub(super) fn define(instance: &mut LinkerInstance<'_, Slot>) -> wasmtime::Result<()> {
     define_metadata(instance)?;
     define_names(instance)?;
     define_streams(instance)?;
     instance.func_wrap_concurrent(
         &method_name("is-same-object"),
-        |accessor: &Accessor<Guest>, (this, other): (Receiver, Receiver)| {
+        |accessor: &Accessor<Slot>, (this, other): (Receiver, Receiver)| {
             let id = move |file| {
-                accessor.with(|mut store| store.data_mut().descriptor(file).map(|file| file.id()))
+                accessor.with(|mut store| store.data_mut().guest_mut().descriptor(file).map(|file| file.id()))
             };
             let ids = id(&this).and_then(|this| Ok((this, id(&other)?)));
             Box::pin(async move { ids.map(|(this, other)| (this == other,)) })
@@ -55,7 +56,7 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
     )?;
     instance.func_wrap_concurrent(
         &method_name("open-at"),
-        |accessor: &Accessor<Guest>, (this, lookup, path, open, access): Open| {
+        |accessor: &Accessor<Slot>, (this, lookup, path, open, access): Open| {
             Box::pin(async move {
                 let flags = open_flags(lookup, open, access);
                 let opening = accessor.with(|mut access| {
@@ -64,7 +65,9 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
                     open_at(&mut store, &this, path, flags)
                 })?;
                 match opening.await {
-                    Ok(opened) => Ok((Ok(accessor.with(|mut store| store.data_mut().table.push(opened))?),)),
+                    Ok(opened) => {
+                        Ok((Ok(accessor.with(|mut store| store.data_mut().guest_mut().table.push(opened))?),))
+                    }
                     Err(error) => Ok((Err(code(&error)),)),
                 }
             })
@@ -74,7 +77,7 @@ pub(super) fn define(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Resu
 
 /// Defines a method that does not need the store once it has begun.
 fn define_method<A, R, F>(
-    instance: &mut LinkerInstance<'_, Guest>,
+    instance: &mut LinkerInstance<'_, Slot>,
     name: &str,
     begin: fn(&mut Guest, A) -> wasmtime::Result<F>,
 ) -> wasmtime::Result<()>
@@ -83,9 +86,9 @@ where
     (Result<R, ErrorCode>,): ComponentNamedList + Lower + 'static,
     F: Future<Output = io::Result<R>> + Send + 'static,
 {
-    instance.func_wrap_concurrent(&method_name(name), move |accessor: &Accessor<Guest>, arguments: A| {
+    instance.func_wrap_concurrent(&method_name(name), move |accessor: &Accessor<Slot>, arguments: A| {
         Box::pin(async move {
-            let call = accessor.with(|mut store| begin(store.data_mut(), arguments))?;
+            let call = accessor.with(|mut store| begin(store.data_mut().guest_mut(), arguments))?;
             Ok((call.await.map_err(|error| code(&error)),))
         })
     })
@@ -114,18 +117,18 @@ fn timestamp(time: Instant) -> io::Result<Timestamp> {
     Ok(Timestamp { seconds: time.seconds, nanoseconds: time.nanoseconds })
 }
 
-fn define_streams(instance: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
+fn define_streams(instance: &mut LinkerInstance<'_, Slot>) -> wasmtime::Result<()> {
     instance.func_wrap(
         &method_name("read-via-stream"),
         |mut store: Store<'_>, (this, offset): (Receiver, u64)| {
             let (end, outcome) = CompletionSender::new(&mut store)?;
-            let items = chunks(store.data().descriptor(&this)?, offset);
+            let items = chunks(store.data().guest().descriptor(&this)?, offset);
             Ok(((StreamReader::new(&mut store, Reader { items, end })?, outcome),))
         },
     )?;
     instance.func_wrap(&method_name("read-directory"), |mut store: Store<'_>, (this,): (Receiver,)| {
         let (end, outcome) = CompletionSender::new(&mut store)?;
-        let items = entries(store.data().descriptor(&this)?);
+        let items = entries(store.data().guest().descriptor(&this)?);
         Ok(((StreamReader::new(&mut store, Reader { items, end })?, outcome),))
     })?;
     type Write = (Receiver, StreamReader<u8>, u64);
@@ -208,7 +211,7 @@ impl<T> Reader<T> {
     }
 }
 
-impl StreamProducer<Guest> for Reader<BytesMut> {
+impl StreamProducer<Slot> for Reader<BytesMut> {
     type Item = u8;
     type Buffer = BytesMut;
 
@@ -223,7 +226,7 @@ impl StreamProducer<Guest> for Reader<BytesMut> {
     }
 }
 
-impl StreamProducer<Guest> for Reader<DirectoryEntry> {
+impl StreamProducer<Slot> for Reader<DirectoryEntry> {
     type Item = DirectoryEntry;
     type Buffer = Option<DirectoryEntry>;
 
@@ -247,7 +250,7 @@ fn write(
     mut data: StreamReader<u8>,
     position: Position,
 ) -> wasmtime::Result<(FutureReader<StreamOutcome>,)> {
-    let file = store.data().descriptor(this)?;
+    let file = store.data().guest().descriptor(this)?;
     let (mut end, outcome) = CompletionSender::new(&mut store)?;
     match file.check_writable() {
         Ok(()) => data.pipe(&mut store, Writer { file, position, writing: None, end })?,
@@ -267,7 +270,7 @@ struct Writer {
     end: CompletionSender,
 }
 
-impl StreamConsumer<Guest> for Writer {
+impl StreamConsumer<Slot> for Writer {
     type Item = u8;
 
     fn poll_consume(

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use sampan_wasi::Slot;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, Resource};
 use wasmtime_wasi::p2::bindings::sockets::{network, tcp_create_socket, udp_create_socket};
@@ -10,10 +11,10 @@ use wasmtime_wasi::sockets::{SocketAddrUse, WasiSocketsCtx, WasiSocketsCtxView};
 
 use super::{p2, p3};
 use crate::account::{Shortage, count_asynchronous_streams, reserve_descriptor};
-use crate::guest::{Guest, P2_VERSION, P3_VERSION};
+use crate::guest::{Guest, HasGuest as _, P2_VERSION, P3_VERSION};
 use crate::net::PodSocket;
 
-type Store<'a> = StoreContextMut<'a, Guest>;
+type Store<'a> = StoreContextMut<'a, Slot>;
 
 /// A socket that is being created, with its own check of addresses.
 struct NewSocket {
@@ -52,17 +53,17 @@ impl NewSocket {
 }
 
 /// Replaces the functions of WASI 0.2 and 0.3 that create sockets: each counts as a descriptor of the container.
-pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+pub(super) fn add_to_linker(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     let mut tcp = linker.instance(&format!("wasi:sockets/tcp-create-socket@{P2_VERSION}"))?;
     tcp.func_wrap("create-tcp-socket", |mut store: Store<'_>, (family,): (network::IpAddressFamily,)| {
         if !reserve_descriptor(&mut store) {
             return Ok((Err(network::ErrorCode::NewSocketLimit),));
         }
-        let net = store.data_mut().net().clone();
-        let mut socket = NewSocket::new(store.data());
-        let mut sockets = socket.view(store.data_mut());
+        let net = store.data_mut().guest_mut().net().clone();
+        let mut socket = NewSocket::new(store.data().guest());
+        let mut sockets = socket.view(store.data_mut().guest_mut());
         let created = net.inside(|| tcp_create_socket::Host::create_tcp_socket(&mut sockets, family))?;
-        p2::lower(socket.finish(store.data_mut(), created))
+        p2::lower(socket.finish(store.data_mut().guest_mut(), created))
     })?;
     let mut udp = linker.instance(&format!("wasi:sockets/udp-create-socket@{P2_VERSION}"))?;
     udp.func_wrap_async(
@@ -72,13 +73,13 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
                 if !reserve_descriptor(&mut store) {
                     return Ok((Err(network::ErrorCode::NewSocketLimit),));
                 }
-                let net = store.data_mut().net().clone();
-                let mut socket = NewSocket::new(store.data());
-                let mut sockets = socket.view(store.data_mut());
+                let net = store.data_mut().guest_mut().net().clone();
+                let mut socket = NewSocket::new(store.data().guest());
+                let mut sockets = socket.view(store.data_mut().guest_mut());
                 let created = net
                     .inside_async(udp_create_socket::Host::create_udp_socket(&mut sockets, family))
                     .await?;
-                p2::lower(socket.finish(store.data_mut(), created))
+                p2::lower(socket.finish(store.data_mut().guest_mut(), created))
             })
         },
     )?;
@@ -90,11 +91,11 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
             if !reserve_descriptor(&mut store) {
                 return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
             }
-            let net = store.data_mut().net().clone();
-            let mut socket = NewSocket::new(store.data());
-            let mut sockets = socket.view(store.data_mut());
+            let net = store.data_mut().guest_mut().net().clone();
+            let mut socket = NewSocket::new(store.data().guest());
+            let mut sockets = socket.view(store.data_mut().guest_mut());
             let created = net.inside(|| HostTcpSocket::create(&mut sockets, family))?;
-            p3::lower(socket.finish(store.data_mut(), created))
+            p3::lower(socket.finish(store.data_mut().guest_mut(), created))
         },
     )?;
     both.func_wrap_async(
@@ -105,11 +106,11 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
                 if !reserve_descriptor(&mut store) {
                     return Ok((Err(types::ErrorCode::Other(Some(Shortage::Descriptors.to_string()))),));
                 }
-                let net = store.data_mut().net().clone();
-                let mut socket = NewSocket::new(store.data());
-                let mut sockets = socket.view(store.data_mut());
+                let net = store.data_mut().guest_mut().net().clone();
+                let mut socket = NewSocket::new(store.data().guest());
+                let mut sockets = socket.view(store.data_mut().guest_mut());
                 let created = net.inside_async(HostUdpSocket::create(&mut sockets, family)).await?;
-                p3::lower(socket.finish(store.data_mut(), created))
+                p3::lower(socket.finish(store.data_mut().guest_mut(), created))
             })
         },
     )

@@ -9,6 +9,7 @@ mod traffic;
 
 use std::net::SocketAddr;
 
+use sampan_wasi::Slot;
 use wasmtime::component::{Linker, Resource};
 
 use super::Guest;
@@ -20,7 +21,7 @@ pub(crate) use states::SocketStates;
 ///
 /// # Errors
 /// When the linker does not have the standard functions.
-pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+pub(crate) fn add_to_linker(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     linker.allow_shadowing(true);
     traffic::add_to_linker(linker)?;
     p2::add_to_linker(linker)?;

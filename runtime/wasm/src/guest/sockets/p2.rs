@@ -6,6 +6,7 @@ use std::vec;
 
 use futures::FutureExt as _;
 use sampan_resources::ports;
+use sampan_wasi::Slot;
 use tokio::task::JoinHandle;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, LinkerInstance, Resource, ResourceType};
@@ -19,7 +20,7 @@ use wasmtime_wasi::p2::{DynPollable, Pollable, SocketError, TcpSocket, UdpSocket
 use wasmtime_wasi::sockets::WasiSocketsView as _;
 
 use super::after_bind;
-use crate::guest::{Guest, P2_VERSION, borrow};
+use crate::guest::{Guest, HasGuest as _, P2_VERSION, borrow};
 use crate::net::{ResolveError, Transport};
 
 /// The result of a guest's call: a value or an error code; or a trap.
@@ -32,7 +33,7 @@ pub(super) fn lower<T>(result: Result<T, SocketError>) -> Lowered<T> {
     }
 }
 
-pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+pub(super) fn add_to_linker(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     tcp(linker)?;
     udp(linker)?;
     names(linker)
@@ -43,15 +44,15 @@ type Getter<S> = fn(&mut Guest, Resource<S>) -> Result<IpSocketAddress, SocketEr
 
 /// Replaces the functions that return the local and the remote address of a kind of socket.
 fn addresses<S: 'static>(
-    instance: &mut LinkerInstance<'_, Guest>,
+    instance: &mut LinkerInstance<'_, Slot>,
     (kind, transport): (&str, Transport),
     local: Getter<S>,
     remote: Getter<S>,
 ) -> wasmtime::Result<()> {
     instance.func_wrap(
         &format!("[method]{kind}.local-address"),
-        move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
-            let guest = store.data_mut();
+        move |mut store: StoreContextMut<'_, Slot>, (this,): (Resource<S>,)| {
+            let guest = store.data_mut().guest_mut();
             let peer = remote(guest, borrow(&this)).ok();
             let bound = local(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
@@ -62,8 +63,8 @@ fn addresses<S: 'static>(
     )?;
     instance.func_wrap(
         &format!("[method]{kind}.remote-address"),
-        move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
-            let guest = store.data_mut();
+        move |mut store: StoreContextMut<'_, Slot>, (this,): (Resource<S>,)| {
+            let guest = store.data_mut().guest_mut();
             let bound = local(guest, borrow(&this)).ok();
             let peer = remote(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
@@ -189,7 +190,7 @@ fn datagram_target<S: 'static>(
     Ok(ports::destination(Transport::Udp, remote)?.into())
 }
 
-fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+fn tcp(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     type Arguments = (Resource<TcpSocket>, Resource<Network>, IpSocketAddress);
     let mut tcp = linker.instance(&format!("wasi:sockets/tcp@{P2_VERSION}"))?;
     addresses::<TcpSocket>(
@@ -200,19 +201,23 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     )?;
     tcp.func_wrap_async(
         "[method]tcp-socket.start-bind",
-        |mut store: StoreContextMut<'_, Guest>, (this, network, address): Arguments| {
-            Box::new(async move { lower(bind_tcp(store.data_mut(), this, network, address.into()).await) })
+        |mut store: StoreContextMut<'_, Slot>, (this, network, address): Arguments| {
+            Box::new(async move {
+                lower(bind_tcp(store.data_mut().guest_mut(), this, network, address.into()).await)
+            })
         },
     )?;
     tcp.func_wrap_async(
         "[method]tcp-socket.start-connect",
-        |mut store: StoreContextMut<'_, Guest>, (this, network, address): Arguments| {
-            Box::new(async move { lower(connect(store.data_mut(), this, network, address.into()).await) })
+        |mut store: StoreContextMut<'_, Slot>, (this, network, address): Arguments| {
+            Box::new(async move {
+                lower(connect(store.data_mut().guest_mut(), this, network, address.into()).await)
+            })
         },
     )
 }
 
-fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+fn udp(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     let mut udp = linker.instance(&format!("wasi:sockets/udp@{P2_VERSION}"))?;
     addresses::<UdpSocket>(
         &mut udp,
@@ -222,22 +227,26 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     )?;
     udp.func_wrap_async(
         "[method]udp-socket.start-bind",
-        |mut store: StoreContextMut<'_, Guest>,
+        |mut store: StoreContextMut<'_, Slot>,
          (this, network, address): (Resource<UdpSocket>, Resource<Network>, IpSocketAddress)| {
-            Box::new(async move { lower(bind_udp(store.data_mut(), this, network, address.into()).await) })
+            Box::new(async move {
+                lower(bind_udp(store.data_mut().guest_mut(), this, network, address.into()).await)
+            })
         },
     )?;
     udp.func_wrap_async(
         "[method]udp-socket.stream",
-        |mut store: StoreContextMut<'_, Guest>,
+        |mut store: StoreContextMut<'_, Slot>,
          (this, address): (Resource<UdpSocket>, Option<IpSocketAddress>)| {
-            Box::new(async move { lower(datagram_streams(store.data_mut(), this, address).await) })
+            Box::new(
+                async move { lower(datagram_streams(store.data_mut().guest_mut(), this, address).await) },
+            )
         },
     )?;
     udp.func_wrap(
         "[method]incoming-datagram-stream.receive",
-        |mut store: StoreContextMut<'_, Guest>, (this, most): (Resource<IncomingDatagramStream>, u64)| {
-            let guest = store.data_mut();
+        |mut store: StoreContextMut<'_, Slot>, (this, most): (Resource<IncomingDatagramStream>, u64)| {
+            let guest = store.data_mut().guest_mut();
             let mut received = HostIncomingDatagramStream::receive(&mut guest.sockets(), this, most);
             for datagram in received.iter_mut().flatten() {
                 datagram.remote_address = guest.net().shown_sender(datagram.remote_address.into()).into();
@@ -247,9 +256,9 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     )?;
     udp.func_wrap(
         "[method]outgoing-datagram-stream.send",
-        |mut store: StoreContextMut<'_, Guest>,
+        |mut store: StoreContextMut<'_, Slot>,
          (this, mut datagrams): (Resource<OutgoingDatagramStream>, Vec<OutgoingDatagram>)| {
-            let guest = store.data_mut();
+            let guest = store.data_mut().guest_mut();
             for remote in datagrams.iter_mut().filter_map(|datagram| datagram.remote_address.as_mut()) {
                 match datagram_target(guest, &this, *remote) {
                     Ok(target) => *remote = target,
@@ -298,16 +307,16 @@ fn next(resolution: &mut Resolution) -> Result<Option<IpAddress>, ErrorCode> {
     }
 }
 
-fn names(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+fn names(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     let mut names = linker.instance(&format!("wasi:sockets/ip-name-lookup@{P2_VERSION}"))?;
     names.resource("resolve-address-stream", ResourceType::host::<Resolution>(), |mut store, rep| {
-        store.data_mut().table().delete(Resource::<Resolution>::new_own(rep))?;
+        store.data_mut().guest_mut().table().delete(Resource::<Resolution>::new_own(rep))?;
         Ok(())
     })?;
     names.func_wrap(
         "resolve-addresses",
-        |mut store: StoreContextMut<'_, Guest>, (network, name): (Resource<Network>, String)| {
-            let guest = store.data_mut();
+        |mut store: StoreContextMut<'_, Slot>, (network, name): (Resource<Network>, String)| {
+            let guest = store.data_mut().guest_mut();
             guest.table().get(&network)?;
             let net = guest.net().clone();
             let account = &guest.container().account;
@@ -325,14 +334,14 @@ fn names(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     )?;
     names.func_wrap(
         "[method]resolve-address-stream.resolve-next-address",
-        |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<Resolution>,)| {
-            Ok((next(store.data_mut().table().get_mut(&this)?),))
+        |mut store: StoreContextMut<'_, Slot>, (this,): (Resource<Resolution>,)| {
+            Ok((next(store.data_mut().guest_mut().table().get_mut(&this)?),))
         },
     )?;
     names.func_wrap(
         "[method]resolve-address-stream.subscribe",
-        |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<Resolution>,)| {
-            let pollable: Resource<DynPollable> = subscribe(store.data_mut().table(), this)?;
+        |mut store: StoreContextMut<'_, Slot>, (this,): (Resource<Resolution>,)| {
+            let pollable: Resource<DynPollable> = subscribe(store.data_mut().guest_mut().table(), this)?;
             Ok((pollable,))
         },
     )

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use futures::FutureExt as _;
 use sampan_resources::ports;
+use sampan_wasi::Slot;
 use wasmtime::component::{Access, Accessor, Linker, LinkerInstance, Resource, StreamReader};
 use wasmtime::{AsContextMut as _, StoreContextMut};
 use wasmtime_wasi::p3::bindings::sockets::ip_name_lookup;
@@ -15,7 +16,7 @@ use wasmtime_wasi::p3::sockets::SocketError;
 use wasmtime_wasi::sockets::{TcpSocket, UdpSocket, WasiSockets, WasiSocketsView as _};
 
 use super::after_bind;
-use crate::guest::{Guest, P3_VERSION, borrow};
+use crate::guest::{Guest, HasGuest as _, P3_VERSION, borrow};
 use crate::net::{ResolveError, Transport};
 
 type Lowered<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
@@ -27,7 +28,7 @@ pub(super) fn lower<T>(result: Result<T, SocketError>) -> Lowered<T> {
     }
 }
 
-pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+pub(super) fn add_to_linker(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     tcp(linker)?;
     udp(linker)?;
     names(linker)
@@ -38,15 +39,15 @@ type Getter<S> = fn(&mut Guest, Resource<S>) -> Result<IpSocketAddress, SocketEr
 
 /// Replaces the functions that return the local and the remote address of a kind of socket.
 fn addresses<S: 'static>(
-    instance: &mut LinkerInstance<'_, Guest>,
+    instance: &mut LinkerInstance<'_, Slot>,
     (kind, transport): (&str, Transport),
     local: Getter<S>,
     remote: Getter<S>,
 ) -> wasmtime::Result<()> {
     instance.func_wrap(
         &format!("[method]{kind}.get-local-address"),
-        move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
-            let guest = store.data_mut();
+        move |mut store: StoreContextMut<'_, Slot>, (this,): (Resource<S>,)| {
+            let guest = store.data_mut().guest_mut();
             let peer = remote(guest, borrow(&this)).ok();
             let bound = local(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
@@ -57,8 +58,8 @@ fn addresses<S: 'static>(
     )?;
     instance.func_wrap(
         &format!("[method]{kind}.get-remote-address"),
-        move |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<S>,)| {
-            let guest = store.data_mut();
+        move |mut store: StoreContextMut<'_, Slot>, (this,): (Resource<S>,)| {
+            let guest = store.data_mut().guest_mut();
             let bound = local(guest, borrow(&this)).ok();
             let peer = remote(guest, this);
             let end = |end: IpSocketAddress| guest.net().cluster_address(end.into(), transport);
@@ -134,25 +135,25 @@ fn bind_source(guest: &mut Guest, socket: &Resource<TcpSocket>, source: SocketAd
 }
 
 async fn listen(
-    mut store: StoreContextMut<'_, Guest>,
+    mut store: StoreContextMut<'_, Slot>,
     this: Resource<TcpSocket>,
 ) -> Result<StreamReader<Resource<TcpSocket>>, SocketError> {
-    bind_implicitly(store.data_mut(), borrow(&this));
-    let access = Access::<Guest, WasiSockets>::new(store.as_context_mut(), Guest::sockets);
-    let connections = <WasiSockets as HostTcpSocketWithStore<Guest>>::listen(access, borrow(&this)).await?;
-    let guest = store.data_mut();
+    bind_implicitly(store.data_mut().guest_mut(), borrow(&this));
+    let access = Access::<Slot, WasiSockets>::new(store.as_context_mut(), Slot::sockets);
+    let connections = <WasiSockets as HostTcpSocketWithStore<Slot>>::listen(access, borrow(&this)).await?;
+    let guest = store.data_mut().guest_mut();
     let local = HostTcpSocket::get_local_address(&mut guest.sockets(), this)?;
     guest.listening_ports.insert(SocketAddr::from(local).port());
     Ok(connections)
 }
 
 async fn connect(
-    accessor: &Accessor<Guest>,
+    accessor: &Accessor<Slot>,
     this: Resource<TcpSocket>,
     named: SocketAddr,
 ) -> Result<(), SocketError> {
     let (remote, expected) = accessor.with(|mut access| {
-        let guest = access.get();
+        let guest = access.data_mut().guest_mut();
         let remote = guest.net().socket_target(named, Transport::Tcp);
         if let Some(source) = guest.net().source_address(remote)
             && let Some(bound) = bind_source(guest, &this, source)
@@ -163,7 +164,7 @@ async fn connect(
         (remote, bound.and_then(|bound| guest.net().expect_client(named, bound.into())))
     });
     let destination = ports::destination(Transport::Tcp, remote).map_err(ErrorCode::from)?;
-    let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
+    let accessor = accessor.with_getter::<WasiSockets>(Slot::sockets);
     WasiSockets::connect(&accessor, this, destination.into()).await?;
     if let Some(expected) = expected {
         expected.confirm();
@@ -171,7 +172,7 @@ async fn connect(
     Ok(())
 }
 
-fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+fn tcp(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     type Arguments = (Resource<TcpSocket>, IpSocketAddress);
     let mut sockets = linker.instance(&format!("wasi:sockets/types@{P3_VERSION}"))?;
     addresses::<TcpSocket>(
@@ -182,19 +183,19 @@ fn tcp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     )?;
     sockets.func_wrap_async(
         "[method]tcp-socket.listen",
-        |store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
+        |store: StoreContextMut<'_, Slot>, (this,): (Resource<TcpSocket>,)| {
             Box::new(async move { lower(listen(store, this).await) })
         },
     )?;
     sockets.func_wrap_async(
         "[method]tcp-socket.bind",
-        |mut store: StoreContextMut<'_, Guest>, (this, address): Arguments| {
-            Box::new(async move { lower(bind_tcp(store.data_mut(), this, address.into()).await) })
+        |mut store: StoreContextMut<'_, Slot>, (this, address): Arguments| {
+            Box::new(async move { lower(bind_tcp(store.data_mut().guest_mut(), this, address.into()).await) })
         },
     )?;
     sockets.func_wrap_concurrent(
         "[method]tcp-socket.connect",
-        |accessor: &Accessor<Guest>, (this, address): Arguments| {
+        |accessor: &Accessor<Slot>, (this, address): Arguments| {
             Box::pin(async move { lower(connect(accessor, this, address.into()).await) })
         },
     )
@@ -251,7 +252,7 @@ async fn connect_udp(
     result
 }
 
-fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+fn udp(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     type Arguments = (Resource<UdpSocket>, IpSocketAddress);
     let mut sockets = linker.instance(&format!("wasi:sockets/types@{P3_VERSION}"))?;
     addresses::<UdpSocket>(
@@ -262,11 +263,11 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     )?;
     sockets.func_wrap_concurrent(
         "[method]udp-socket.receive",
-        |accessor: &Accessor<Guest>, (this,): (Resource<UdpSocket>,)| {
+        |accessor: &Accessor<Slot>, (this,): (Resource<UdpSocket>,)| {
             Box::pin(async move {
-                let net = accessor.with(|mut access| access.get().net().clone());
-                let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
-                let received = <WasiSockets as HostUdpSocketWithStore<Guest>>::receive(&accessor, this).await;
+                let net = accessor.with(|mut access| access.data_mut().guest_mut().net().clone());
+                let accessor = accessor.with_getter::<WasiSockets>(Slot::sockets);
+                let received = <WasiSockets as HostUdpSocketWithStore<Slot>>::receive(&accessor, this).await;
                 lower(
                     received
                         .map(|(data, sender)| (data, IpSocketAddress::from(net.shown_sender(sender.into())))),
@@ -276,20 +277,22 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     )?;
     sockets.func_wrap_async(
         "[method]udp-socket.bind",
-        |mut store: StoreContextMut<'_, Guest>, (this, address): Arguments| {
-            Box::new(async move { lower(bind_udp(store.data_mut(), this, address.into()).await) })
+        |mut store: StoreContextMut<'_, Slot>, (this, address): Arguments| {
+            Box::new(async move { lower(bind_udp(store.data_mut().guest_mut(), this, address.into()).await) })
         },
     )?;
     sockets.func_wrap_async(
         "[method]udp-socket.connect",
-        |mut store: StoreContextMut<'_, Guest>, (this, address): Arguments| {
-            Box::new(async move { lower(connect_udp(store.data_mut(), this, address.into()).await) })
+        |mut store: StoreContextMut<'_, Slot>, (this, address): Arguments| {
+            Box::new(
+                async move { lower(connect_udp(store.data_mut().guest_mut(), this, address.into()).await) },
+            )
         },
     )?;
     sockets.func_wrap(
         "[method]udp-socket.disconnect",
-        |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<UdpSocket>,)| {
-            let guest = store.data_mut();
+        |mut store: StoreContextMut<'_, Slot>, (this,): (Resource<UdpSocket>,)| {
+            let guest = store.data_mut().guest_mut();
             let result = HostUdpSocket::disconnect(&mut guest.sockets(), borrow(&this));
             record_udp_address(guest, &this);
             lower(result)
@@ -297,17 +300,17 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     )?;
     sockets.func_wrap_concurrent(
         "[method]udp-socket.send",
-        |accessor: &Accessor<Guest>,
+        |accessor: &Accessor<Slot>,
          (this, data, address): (Resource<UdpSocket>, Vec<u8>, Option<IpSocketAddress>)| {
             Box::pin(async move {
                 let remote = accessor.with(|mut access| {
-                    let guest = access.get();
+                    let guest = access.data_mut().guest_mut();
                     address.map(|address| datagram_target(guest, &this, address.into())).transpose()
                 });
-                let accessor = accessor.with_getter::<WasiSockets>(Guest::sockets);
+                let accessor = accessor.with_getter::<WasiSockets>(Slot::sockets);
                 lower(
                     async {
-                        <WasiSockets as HostUdpSocketWithStore<Guest>>::send(&accessor, this, data, remote?)
+                        <WasiSockets as HostUdpSocketWithStore<Slot>>::send(&accessor, this, data, remote?)
                             .await
                     }
                     .await,
@@ -317,11 +320,11 @@ fn udp(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     )
 }
 
-fn names(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+fn names(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     let mut names = linker.instance(&format!("wasi:sockets/ip-name-lookup@{P3_VERSION}"))?;
-    names.func_wrap_concurrent("resolve-addresses", |accessor: &Accessor<Guest>, (name,): (String,)| {
+    names.func_wrap_concurrent("resolve-addresses", |accessor: &Accessor<Slot>, (name,): (String,)| {
         Box::pin(async move {
-            let container = accessor.with(|mut access| access.get().container().clone());
+            let container = accessor.with(|mut access| access.data_mut().guest_mut().container().clone());
             let answer = match container.account.take_descriptors(1) {
                 Ok(_socket) => container.net.resolve(&name).await,
                 Err(_) => Err(ResolveError::Temporary),

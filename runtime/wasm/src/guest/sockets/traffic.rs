@@ -1,6 +1,7 @@
 //! Counts the data of WASI 0.2 TCP sockets as their container's [traffic](crate::net::traffic), and accepted connections
 //! as its [exchanges](crate::net::exchanges).
 
+use sampan_wasi::Slot;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{Linker, Resource};
 use wasmtime_wasi::p2::bindings::sockets::tcp::HostTcpSocket;
@@ -9,7 +10,7 @@ use wasmtime_wasi::sockets::WasiSocketsView as _;
 
 use super::p2::{after_connect, lower};
 use crate::account::take_due_census;
-use crate::guest::{Guest, P2_VERSION, borrow};
+use crate::guest::{Guest, HasGuest as _, P2_VERSION, borrow};
 
 /// Makes the streams of a new connection count their bytes.
 fn count_streams(
@@ -27,12 +28,12 @@ fn count_streams(
 ///
 /// # Errors
 /// When the linker does not allow shadowing.
-pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+pub(super) fn add_to_linker(linker: &mut Linker<Slot>) -> wasmtime::Result<()> {
     let mut tcp = linker.instance(&format!("wasi:sockets/tcp@{P2_VERSION}"))?;
     tcp.func_wrap(
         "[method]tcp-socket.finish-connect",
-        |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
-            let guest = store.data_mut();
+        |mut store: StoreContextMut<'_, Slot>, (this,): (Resource<TcpSocket>,)| {
+            let guest = store.data_mut().guest_mut();
             let connected = HostTcpSocket::finish_connect(&mut guest.sockets(), borrow(&this));
             after_connect(guest, &this, connected.as_ref().err());
             if let Ok((input, output)) = &connected {
@@ -43,9 +44,9 @@ pub(super) fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> 
     )?;
     tcp.func_wrap(
         "[method]tcp-socket.accept",
-        |mut store: StoreContextMut<'_, Guest>, (this,): (Resource<TcpSocket>,)| {
+        |mut store: StoreContextMut<'_, Slot>, (this,): (Resource<TcpSocket>,)| {
             take_due_census(&mut store);
-            let guest = store.data_mut();
+            let guest = store.data_mut().guest_mut();
             let accepted = HostTcpSocket::accept(&mut guest.sockets(), this);
             if let Ok((_, input, output)) = &accepted {
                 let exchange = guest.container().exchanges.begin();

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
+use sampan_wasi::Slot;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +31,7 @@ use super::spin_v1::SpinV1;
 use crate::account::{CpuMetered, InstanceAccount, OutOfMemory, Priority, Shortage, is_overload};
 use crate::container::{Container, Launch};
 use crate::guest::program::{HandlerPre, Program, RunMode};
-use crate::guest::{Guest, Instantiator};
+use crate::guest::{HasGuest as _, Instantiator};
 
 /// A guest's response, or its error.
 pub(super) type Outcome = wasmtime::Result<Response<WasiBody>>;
@@ -217,7 +218,7 @@ impl Pool {
         program: &'a Program,
         launch: &'a Arc<Launch>,
         account: InstanceAccount,
-    ) -> BoxFuture<'a, wasmtime::Result<(Store<Guest>, Entry)>> {
+    ) -> BoxFuture<'a, wasmtime::Result<(Store<Slot>, Entry)>> {
         Box::pin(async move {
             let (RunMode::Handler(pre), Some(linked)) = (&program.run, &program.pre) else {
                 return Err(wasmtime::Error::msg("the image is not an HTTP handler"));
@@ -227,7 +228,7 @@ impl Pool {
                 HandlerPre::Wasi(pre) => Entry::Wasi(pre.instantiate_async(&mut store).await?),
                 HandlerPre::SpinV1(pre) => Entry::SpinV1(SpinV1::instantiate(pre, &mut store).await?),
             };
-            store.data_mut().account.started();
+            store.data_mut().guest_mut().account.started();
             Ok((store, entry))
         })
     }

@@ -11,6 +11,7 @@ use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use http::Request;
 use parking_lot::Mutex;
+use sampan_wasi::Slot;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 use wasmtime::{Store, format_err};
@@ -22,7 +23,7 @@ use super::standby::Start;
 use super::{Entry, Failure, Job, Outcome, Pool, Reply};
 use crate::account::{self, CpuMetered, InstanceAccount, Priority};
 use crate::container::calls::Depth;
-use crate::guest::{CurrentSpan, Guest};
+use crate::guest::{CurrentSpan, HasGuest as _};
 
 /// The instances of one component.
 pub(super) struct Instances {
@@ -54,7 +55,7 @@ enum Sweep {
 }
 
 struct Instance {
-    store: Store<Guest>,
+    store: Store<Slot>,
     entry: Entry,
     served: usize,
     start: Start,
@@ -94,10 +95,11 @@ impl Instances {
 impl Instance {
     /// Calls the guest. After an error, the instance must be dropped.
     async fn handle(&mut self, request: Request<WasiBody>, reply: &SharedReply) -> wasmtime::Result<()> {
-        self.store.data_mut().outgoing.depth =
+        self.store.data_mut().guest_mut().outgoing.depth =
             request.extensions().get::<Depth>().copied().unwrap_or_default();
-        self.store.data_mut().outgoing.span = CurrentSpan::Fixed(request.extensions().get().cloned());
-        self.store.data_mut().has_returned = false;
+        self.store.data_mut().guest_mut().outgoing.span =
+            CurrentSpan::Fixed(request.extensions().get().cloned());
+        self.store.data_mut().guest_mut().has_returned = false;
         let guests = reply.clone();
         let respond = move |response| {
             if let Some(reply) = guests.lock().take() {
@@ -116,7 +118,7 @@ impl Instance {
             Entry::Wasi(Proxy::P3(_)) => return Err(format_err!("the handler is not for WASI 0.2")),
         }
         self.served += 1;
-        self.store.data_mut().has_returned = true;
+        self.store.data_mut().guest_mut().has_returned = true;
         if let Some(reply) = reply.lock().take() {
             self.expires = None;
             self.start = Start::Cheap;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
+use sampan_wasi::Slot;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wasmtime::component::{Accessor, Func};
@@ -20,7 +21,7 @@ use super::standby::Start;
 use super::{Entry, Job, Pool, is_serial};
 use crate::account::{Idle, InstanceAccount, Priority};
 use crate::container::Launch;
-use crate::guest::{CurrentSpan, Guest};
+use crate::guest::{CurrentSpan, HasGuest as _};
 use crate::handler::exchange::Exchange;
 use crate::handler::queue::Assignment;
 
@@ -179,7 +180,7 @@ pub(super) async fn work(pool: Arc<Pool>, id: u64, first: Job) {
         }
         result.is_ok() && !is_abandoned
     };
-    store.data_mut().has_returned = has_returned;
+    store.data_mut().guest_mut().has_returned = has_returned;
     watch.would_cut_off.fetch_and(!has_returned, Relaxed);
     drop(watch);
     // The store goes first: leaving the queue may start another instance, which needs its memory.
@@ -192,7 +193,7 @@ pub(super) async fn work(pool: Arc<Pool>, id: u64, first: Job) {
 /// A guest may write a response's trailers and exit before the host reads them. If the store were dropped at once, the
 /// body would count as cut off.
 async fn serve(
-    store: &mut Store<Guest>,
+    store: &mut Store<Slot>,
     event_loop: EventLoop<'_>,
     first: Job,
 ) -> wasmtime::Result<wasmtime::Result<()>> {
@@ -237,7 +238,7 @@ impl<'a> EventLoop<'a> {
         Self { pool, id, proxy, watch, entry, concurrent, served: 0, start, fresh: true, offered: false }
     }
 
-    async fn run(mut self, accessor: &Accessor<Guest>, first: Job) -> wasmtime::Result<()> {
+    async fn run(mut self, accessor: &Accessor<Slot>, first: Job) -> wasmtime::Result<()> {
         // A probe's instance may be beyond the container's share, so it serves no clients.
         self.fresh = first.priority == Priority::Normal;
         let mut next = Some(first);
@@ -309,7 +310,7 @@ impl<'a> EventLoop<'a> {
     /// Starts a request.
     fn accept<'b>(
         &mut self,
-        accessor: &'b Accessor<Guest>,
+        accessor: &'b Accessor<Slot>,
         job: Job,
     ) -> impl Future<Output = wasmtime::Result<bool>> + use<'a, 'b>
     where
@@ -326,12 +327,12 @@ impl<'a> EventLoop<'a> {
             if let Some(parent) = request.extensions().get().cloned() {
                 CurrentSpan::set_for_next_call(access.as_context_mut(), parent);
             }
-            Prepared::new(access.as_context_mut(), proxy, request, Guest::http, reply)
+            Prepared::new(access.as_context_mut(), proxy, request, Slot::http, reply)
         });
         async move { prepared?.run(accessor, tokio::time::sleep_until(deadline)).await }
     }
 
-    fn poll_can_accept(&mut self, accessor: &Accessor<Guest>, running: usize, cx: &mut Context<'_>) -> bool {
+    fn poll_can_accept(&mut self, accessor: &Accessor<Slot>, running: usize, cx: &mut Context<'_>) -> bool {
         let ready = accessor.poll_ready_for_concurrent_call(self.entry, cx).is_ready();
         self.fresh &= self.served < self.pool.settings.max_reuse && !self.watch.has_lost_a_client();
         let room = running == 0 || (running < self.concurrent && self.watch.overlap.load(Relaxed));

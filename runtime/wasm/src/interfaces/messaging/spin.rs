@@ -1,6 +1,7 @@
 //! Spin's outgoing MQTT: version 2 blocks, version 3 is asynchronous.
 
 use sampan_mqtt_wire::{Message, Qos};
+use sampan_wasi::Slot;
 use wasmtime::Result;
 use wasmtime::component::{Accessor, HasSelf, Resource};
 
@@ -74,7 +75,7 @@ impl v2::HostConnection for Guest {
     }
 }
 
-type Host = Accessor<Guest, HasSelf<Guest>>;
+type Host = Accessor<Slot, HasSelf<Guest>>;
 
 impl v3::Host for Guest {}
 
@@ -84,7 +85,7 @@ impl v3::HostConnection for Guest {
     }
 }
 
-impl v3::HostConnectionWithStore<Guest> for HasSelf<Guest> {
+impl v3::HostConnectionWithStore<Slot> for HasSelf<Guest> {
     async fn open(
         host: &Host,
         address: String,

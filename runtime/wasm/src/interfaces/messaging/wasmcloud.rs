@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use sampan_images::application;
 use sampan_mqtt_wire::{Message, topic};
+use sampan_wasi::Slot;
 use tokio::sync::oneshot;
 use wasmtime::component::{Accessor, HasSelf, Source, StreamConsumer, StreamReader, StreamResult};
 use wasmtime::{AsContextMut, Result, StoreContextMut};
@@ -86,7 +87,7 @@ impl v2::Host for Guest {
     }
 }
 
-type Host = Accessor<Guest, HasSelf<Guest>>;
+type Host = Accessor<Slot, HasSelf<Guest>>;
 
 /// Collects a body, and sends it when wasmtime drops the collector at the stream's end.
 struct BodyCollector {
@@ -96,13 +97,13 @@ struct BodyCollector {
     done: Option<oneshot::Sender<Vec<u8>>>,
 }
 
-impl StreamConsumer<Guest> for BodyCollector {
+impl StreamConsumer<Slot> for BodyCollector {
     type Item = u8;
 
     fn poll_consume(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
-        store: StoreContextMut<'_, Guest>,
+        store: StoreContextMut<'_, Slot>,
         source: Source<'_, u8>,
         _finish: bool,
     ) -> Poll<Result<StreamResult>> {
@@ -147,7 +148,7 @@ fn log_and_convert(host: &Host, error: Error) -> v3::Error {
 
 impl v3::Host for Guest {}
 
-impl v3::HostWithStore<Guest> for HasSelf<Guest> {
+impl v3::HostWithStore<Slot> for HasSelf<Guest> {
     async fn request(
         host: &Host,
         subject: String,

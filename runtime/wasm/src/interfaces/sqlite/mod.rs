@@ -254,14 +254,14 @@ impl v3::HostConnection for Guest {
     }
 }
 
-type Host = Accessor<Guest, HasSelf<Guest>>;
+type Host = Accessor<sampan_wasi::Slot, HasSelf<Guest>>;
 type StreamedRows = (Vec<String>, StreamReader<RowResult>, FutureReader<Result<(), Error>>);
 
 fn connection(host: &Host, resource: &Resource<Connection>) -> Result<Connection> {
     host.with(|mut access| Ok(access.get().table().get(resource)?.clone()))
 }
 
-impl v3::HostConnectionWithStore<Guest> for HasSelf<Guest> {
+impl v3::HostConnectionWithStore<sampan_wasi::Slot> for HasSelf<Guest> {
     async fn open_async(host: &Host, label: String) -> Result<Result<Resource<Connection>, Error>> {
         let opened = host.with(|mut access| Connection::open(access.get(), label)).await;
         host.with(|mut access| push_resource(access.get(), opened))

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use sampan_wasi::Slot;
 use wasmtime::component::{Destination, Resource, StreamProducer, StreamResult, VecBuffer};
 use wasmtime::{Result, StoreContextMut};
 
@@ -82,14 +83,14 @@ impl Producer {
     }
 }
 
-impl StreamProducer<Guest> for Producer {
+impl StreamProducer<Slot> for Producer {
     type Item = RowResult;
     type Buffer = VecBuffer<RowResult>;
 
     fn poll_produce<'a>(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        mut store: StoreContextMut<'a, Guest>,
+        mut store: StoreContextMut<'a, Slot>,
         mut destination: Destination<'a, RowResult, Self::Buffer>,
         finish: bool,
     ) -> Poll<Result<StreamResult>> {

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use sampan_wasi::Slot;
 use wasmtime::Result;
 use wasmtime::component::{Accessor, FutureReader, HasSelf, Resource, StreamReader};
 
@@ -39,7 +40,7 @@ impl v2::HostStore for Guest {
     }
 }
 
-type Host = Accessor<Guest, HasSelf<Guest>>;
+type Host = Accessor<Slot, HasSelf<Guest>>;
 
 fn bucket(host: &Host, store: &Resource<Bucket>) -> Result<Bucket> {
     host.with(|mut access| Ok(access.get().table().get(store)?.clone()))
@@ -53,7 +54,7 @@ impl v3::HostStore for Guest {
     }
 }
 
-impl v3::HostStoreWithStore<Guest> for HasSelf<Guest> {
+impl v3::HostStoreWithStore<Slot> for HasSelf<Guest> {
     async fn open(host: &Host, name: String) -> Result<Result<Resource<Bucket>, Error>> {
         host.with(|mut access| open(access.get(), &name))
     }
