@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::api::error::ReleaseError;
 use crate::api::{Release, escape, optional};
-use crate::leader::plan::{Look, Workload};
+use crate::leader::plan::{Look, Situation, Workload, id_of};
 use crate::model::calls::PROBE;
 use crate::model::health::{self, Culprit};
 use crate::model::logs::{MAX_BYTES, MAX_LINES, MAX_LOGS, Run, TIMEOUT, failed_runs};
@@ -185,7 +185,18 @@ pub(super) async fn inspect(
 }
 
 /// The ends of the logs of these objects' containers that have failed or are not ready.
-pub(super) async fn logs(release: &Release, targets: &[Target]) -> Result<Vec<ContainerLog>, ReleaseError> {
+pub(super) async fn logs(
+    release: &Release,
+    targets: &[Target],
+    at: &Situation<'_>,
+) -> Result<Vec<ContainerLog>, ReleaseError> {
+    // A site that has gone back alone no longer has the pods.
+    if at.site.is_some()
+        && let Some(next) = &at.status.next
+        && let Some(kept) = super::nodes::kept_logs(release, id_of(&next.revision)).await?
+    {
+        return Ok(kept);
+    }
     let mut logs = Vec::new();
     for target in targets {
         let Some(Workload { pods, .. }) = workload(release, target).await? else { continue };

@@ -19,8 +19,7 @@ use sampan_util::error::chain;
 use serde_json::{Value, json};
 
 use super::plan::{
-    Action, Applying, Effect, Fault, FaultKind, Found, HOOKS_ID, Query, Seen, Situation, Version, id_of,
-    orders,
+    Action, Applying, Effect, Fault, FaultKind, Found, HOOKS_ID, Query, Seen, Situation, Version, orders,
 };
 use super::restore::stamp_version;
 use crate::api::error::ReleaseError;
@@ -186,17 +185,7 @@ impl<'a> Shell<'a> {
             }
             Query::Kept => seen.kept = Some(objects::kept(release).await?),
             Query::ImagesInUse => seen.images_in_use = Some(read::images_in_use(release).await?),
-            Query::Logs(targets) => {
-                // A site that has gone back alone no longer has the pods.
-                let kept = match (at.site, &at.status.next) {
-                    (Some(_), Some(next)) => nodes::kept_logs(release, id_of(&next.revision)).await?,
-                    _ => None,
-                };
-                seen.logs = Some(match kept {
-                    Some(logs) => logs,
-                    None => look::logs(release, &targets).await?,
-                });
-            }
+            Query::Logs(targets) => seen.logs = Some(look::logs(release, &targets, at).await?),
             Query::Distribute(version, task) => {
                 let all = release.nodes().await?;
                 let supply = nodes::distribute(
