@@ -9,6 +9,7 @@ import socket
 import socketserver
 import ssl
 import threading
+import time
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterable
@@ -251,7 +252,11 @@ class Lab(Cluster):
         return [value for _, value in sorted(samples.items())]
 
     def expect(self, what: str, look: Callable[[], object], expected: object) -> None:
+        began = time.monotonic()
+
         def is_expected() -> bool:
+            # On a busy machine, constant queries would take the CPU time of the forwarder, which has a lower priority.
+            time.sleep(min(2, (time.monotonic() - began) / 10))
             # The message of a timeout then shows what was found.
             if (found := look()) != expected:
                 raise OSError(f"expected {expected!r:.300}, got {found!r:.300}")

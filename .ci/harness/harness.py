@@ -5,6 +5,7 @@ succeeds only if it reached its end and all steps passed. `.ci/setup/lib.sh` put
 """
 
 import base64
+import contextlib
 import getpass
 import http.client
 import json
@@ -38,6 +39,8 @@ ip route add default dev eth0
 """
 # The numbers of the steps that have passed and failed.
 STEPS: Counter[str] = Counter()
+# The ports that have not been offered. Scenarios that run at the same time begin at different ones.
+PORTS = iter(range(16_000 + os.getpid() % 127 * 24, 20_000))
 
 
 class Failure(AssertionError):
@@ -107,8 +110,11 @@ def run(*command: Word, stdin: str = "", timeout: float = 300) -> str:
 
 
 def free_port(host: str = "127.0.0.1") -> int:
-    with socket.create_server((host, 0)) as server:
-        return int(server.getsockname()[1])
+    """A port below the kernel's ephemeral range, so that no other socket is given it before its server starts."""
+    for port in PORTS:
+        with contextlib.suppress(OSError), socket.create_server((host, port)):
+            return port
+    raise Failure(f"no port of {host} is free")
 
 
 def is_listening(host: str, port: int) -> bool:
