@@ -1,7 +1,7 @@
 //! Wasmtime's functions of WASI for components, compiled once.
 //!
-//! These functions are generic over the data of a store, so Rust compiles them in the crate that names its type. They are more
-//! than half of the host's code. With a [`Slot`] as that type, an edit of `sampan-wasm` does not compile them again.
+//! These functions are generic over the data of a store, so Rust compiles them in the crate that names its type. With a
+//! [`Slot`] as that type, an edit of `sampan-wasm` does not compile them again.
 
 use std::any::Any;
 

@@ -18,7 +18,8 @@ pub(super) enum Misfit {
 
 /// `available` is in bytes.
 pub(super) fn check(manifests: &[Manifest], available: u64) -> Result<(), Misfit> {
-    let (mut running, mut largest_job) = (0_u64, 0);
+    let mut running = 0_u64;
+    let mut largest_job = 0;
     for manifest in manifests {
         let (pointer, is_job) = match manifest.kind() {
             "Pod" => ("/spec", false),

@@ -105,7 +105,8 @@ impl Inner {
             && let Some(cluster) = table.cluster_address(frontend)
         {
             // Another frontend may have this address, and the table has room for only one.
-            let (config, ip) = (&self.config, address.ip());
+            let config = &self.config;
+            let ip = address.ip();
             if config.services.contains(ip) || config.addresses.borrow().contains(&ip) {
                 return Targets::new();
             }
