@@ -86,6 +86,21 @@ async fn condition(c: &Cluster, name: &str, kind: &str, status: &str) -> Value {
 }
 
 #[tokio::test]
+async fn a_number_keeps_its_last_digit() {
+    let c = cluster().await;
+    let mut definition = definition();
+    let schema = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+    schema["properties"]["spec"]["properties"]["latitude"] = json!({"type": "number"});
+    c.post(DEFINITIONS, &definition).await.expect(201);
+
+    // The quick way to parse a number gives 51.24817837550541.
+    let latitude = 51.248_178_375_505_404;
+    c.post(WIDGETS, &widget("a", json!({"latitude": latitude}))).await.expect(201);
+    let stored = c.get(&format!("{WIDGETS}/a")).await.expect(200);
+    assert_eq!(stored["spec"]["latitude"], latitude);
+}
+
+#[tokio::test]
 async fn a_resource_is_served_from_its_definition_to_the_definitions_end() {
     let c = cluster().await;
     let index = c.get("/openapi/v3").await.expect(200);
