@@ -71,11 +71,11 @@ impl TunnelServer {
 
     /// Serves a stream for content in a task of its own, unless the machine's key is revoked.
     pub fn serve_content(&self, stream: Stream, peer: &PeerIdentity) {
-        if let Some(service) =
-            self.shared.content.get().as_deref().cloned().filter(|_| self.refusal(peer).is_none())
-        {
-            let peer = peer.clone();
-            sampan_util::spawn(async move { service.serve(stream, peer).await });
+        if self.refusal(peer).is_some() {
+            return;
         }
+        let Some(service) = self.shared.content.get().as_deref().cloned() else { return };
+        let peer = peer.clone();
+        sampan_util::spawn(async move { service.serve(stream, peer).await });
     }
 }
