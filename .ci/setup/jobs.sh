@@ -35,10 +35,8 @@ job() {
     unset SAMPAN_CI_OWNER
     log=$job_logs/$BASHPID
     if [ -n "$job_groups" ]; then
-      # shellcheck disable=SC2030 # Only the job itself reads it.
-      job_group=$job_groups/$BASHPID
-      mkdir "$job_group"
-      echo "$BASHPID" >"$job_group/cgroup.procs"
+      mkdir "$job_groups/$BASHPID"
+      echo "$BASHPID" >"$job_groups/$BASHPID/cgroup.procs"
     fi
     TIMEFORMAT='%0R %0U %0S'
     { time "${@:2}" >"$log" 2>&1; } 2>"$log.time"
@@ -46,41 +44,52 @@ job() {
   job_titles[$!]=$1
 }
 
-# job_weight SHARES: sets the calling job's share of busy cores. The others have 1024.
-job_weight() {
-  # shellcheck disable=SC2031
-  [ -z "${job_group:-}" ] || echo "$1" >"$job_group/cpu.shares"
+# await_room: waits until another job may start. Two always may run, and up to six while the cores have time left. So a slow
+# machine runs fewer at a time, and their deadlines do not pass while they wait for a core.
+await_room() {
+  while collect_jobs; [ "${#job_titles[@]}" -ge 2 ]; do
+    if cores_are_idle && [ "${#job_titles[@]}" -lt 6 ]; then return; fi
+  done
 }
 
-# await_jobs COUNT: waits until at most that many jobs run.
-await_jobs() {
-  local id status title clock user system line
-  while [ "${#job_titles[@]}" -gt "$1" ]; do
-    id=$(ended_job)
-    if [ -z "$id" ]; then
-      sleep 1
-      continue
-    fi
-    status=0
-    wait "$id" || status=$?
-    title=${job_titles[$id]}
-    unset "job_titles[$id]"
-    say "$title"
-    cat "$job_logs/$id"
-    sed -nE "s/^test ([^ ]+) .* <([0-9]+)\.[0-9]+s>$/\2 \1 $title/p" "$job_logs/$id" >>"$job_logs/test-times"
-    if [ "$status" != 0 ]; then
-      echo "FAILED: $title (exit code $status)"
-      failed_jobs+=("$title")
-      { say "the end of the failures of $title"; failures "$job_logs/$id"; } >>"$job_logs/failures"
-      awk -v job="$title" '/^FAILED|^test [^ ]+ \.\.\. FAILED/ && ++count <= 3 { print job ": " substr($0, 1, 200) }' \
-        "$job_logs/$id" >>"$job_logs/failed-names"
-      continue
-    fi
-    # A job is another process, whose `not_checked` cannot add to this one's list.
-    while read -r line; do unchecked+=("$line"); done < <(sed -n 's/^NOT CHECKED: //p' "$job_logs/$id")
-    read -r clock user system <"$job_logs/$id.time"
-    job_times+=("$(printf '%6d %6d  %s' "$clock" $((user + system)) "$title")")
+# Whether a third of a core has had nothing to do for four seconds. A core that waits for the disk counts as busy.
+cores_are_idle() {
+  local before after
+  read -r _ _ _ _ before _ </proc/stat
+  sleep 4
+  read -r _ _ _ _ after _ </proc/stat
+  # The kernel counts in hundredths of a second.
+  [ $((after - before)) -ge 133 ]
+}
+
+# Reports the jobs that have ended. `wait -n` would miss those that ended before it was called.
+collect_jobs() {
+  local id
+  for id in "${!job_titles[@]}"; do
+    kill -0 "$id" 2>/dev/null || report_job "$id"
   done
+}
+
+# report_job ID: prints the output of a job that has ended, and records its result.
+report_job() {
+  local id=$1 status=0 title=${job_titles[$1]} clock user system line
+  wait "$id" || status=$?
+  unset "job_titles[$id]"
+  say "$title"
+  cat "$job_logs/$id"
+  sed -nE "s/^test ([^ ]+) .* <([0-9]+)\.[0-9]+s>$/\2 \1 $title/p" "$job_logs/$id" >>"$job_logs/test-times"
+  if [ "$status" != 0 ]; then
+    echo "FAILED: $title (exit code $status)"
+    failed_jobs+=("$title")
+    { say "the end of the failures of $title"; failures "$job_logs/$id"; } >>"$job_logs/failures"
+    awk -v job="$title" '/^FAILED|^test [^ ]+ \.\.\. FAILED/ && ++count <= 3 { print job ": " substr($0, 1, 200) }' \
+      "$job_logs/$id" >>"$job_logs/failed-names"
+    return
+  fi
+  # A job is another process, whose `not_checked` cannot add to this one's list.
+  while read -r line; do unchecked+=("$line"); done < <(sed -n 's/^NOT CHECKED: //p' "$job_logs/$id")
+  read -r clock user system <"$job_logs/$id.time"
+  job_times+=("$(printf '%6d %6d  %s' "$clock" $((user + system)) "$title")")
 }
 
 # failures LOG: the panics of Rust's tests, the failed steps of a scenario, or else the last lines. They are few, so that the
@@ -97,27 +106,14 @@ failures() {
   tail -n 8 "$1" | cut -c 1-300
 }
 
-# Prints the ID of a job that has ended, if there is one. `wait -n` would miss those that ended before it was called.
-ended_job() {
-  local id
-  for id in "${!job_titles[@]}"; do
-    if ! kill -0 "$id" 2>/dev/null; then
-      echo "$id"
-      return
-    fi
-  done
-}
-
 # await_job TITLE: waits until the job with that title has ended.
 await_job() {
-  while printf '%s\n' "${job_titles[@]}" | grep -Fx -- "$1" >/dev/null; do
-    await_jobs $((${#job_titles[@]} - 1))
-  done
+  while collect_jobs; printf '%s\n' "${job_titles[@]}" | grep -Fx -- "$1" >/dev/null; do sleep 1; done
 }
 
 # finish_jobs: waits for all jobs, lists their times, and ends the script if one has failed.
 finish_jobs() {
-  await_jobs 0
+  while collect_jobs; [ "${#job_titles[@]}" != 0 ]; do sleep 1; done
   say "the ten slowest tests, in seconds"
   sort -rn "$job_logs/test-times" | awk 'NR <= 10 { printf "%6d  %s (%s)\n", $1, $2, $3 }'
   say "the steps, slowest first, in seconds on the clock and of CPU time; $SECONDS s in all"
