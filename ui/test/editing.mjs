@@ -93,6 +93,8 @@ export async function editing({ page, dialog, step, screenshot, sees, open, show
     await sees("Saved.");
     assert.equal((await api("GET", deployment)).spec.revisionHistoryLimit, 3);
   });
+  // Its pod would be among those that the drain expects on the node.
+  await api("DELETE", deployment);
   await step("edit-outlives-replacement", async () => {
     await api("POST", path("configmaps"), { metadata: { name: "replaced" }, data: { mine: "old", theirs: "old" } });
     await show("configmaps.v1.", "replaced", "yaml");
