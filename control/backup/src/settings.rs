@@ -87,14 +87,9 @@ impl SettingsText {
         } else if destinations.is_empty() {
             destinations.push(Destination::Directory(default_dir.to_owned()));
         }
-        let seal = self.passphrase()?.map(Seal::new);
+        let passphrase = self.passphrase_file.as_deref().map(Passphrase::from_file).transpose();
+        let seal = passphrase.map_err(of("--snapshot-passphrase-file"))?.map(Seal::new);
         Ok(Settings { schedule, retention, destinations, seal })
-    }
-
-    /// The passphrase, where a file was named for it.
-    pub fn passphrase(&self) -> Result<Option<Passphrase>, BackupError> {
-        let read = self.passphrase_file.as_deref().map(Passphrase::from_file).transpose();
-        read.map_err(of("--snapshot-passphrase-file"))
     }
 
     /// The location of one backup as given on the command line: `s3://bucket/folder/name`, with endpoint and keys from

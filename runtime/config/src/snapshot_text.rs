@@ -1,7 +1,5 @@
 //! Converts the command line's options for snapshots to the settings of `sampan-backup`.
 
-use std::path::PathBuf;
-
 use sampan_backup::{BucketLookup, Origin, PlainHttp, S3Text, Secret, SettingsText, UploadChecksum};
 
 use crate::args::{BucketLookupType, ChecksumType, S3Args, SnapshotTargetArgs};
@@ -18,8 +16,8 @@ pub fn of_server(args: &SnapshotTargetArgs) -> SettingsText {
 }
 
 /// The settings of the snapshot that a command works with.
-pub fn of_command(s3_args: &S3Args, passphrase_file: Option<PathBuf>) -> SettingsText {
-    SettingsText { passphrase_file, s3: s3(s3_args), ..SettingsText::default() }
+pub fn of_command(s3_args: &S3Args) -> SettingsText {
+    SettingsText { s3: s3(s3_args), ..SettingsText::default() }
 }
 
 fn s3(args: &S3Args) -> S3Text {

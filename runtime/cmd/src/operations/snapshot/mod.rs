@@ -63,10 +63,11 @@ impl SnapshotRef {
         passphrase_file: Option<PathBuf>,
     ) -> Result<Self, CommandError> {
         check_s3(text, s3)?;
-        let given = snapshot_text::of_command(s3, passphrase_file);
+        let given = snapshot_text::of_command(s3);
         let unusable = || "invalid snapshot location".to_owned();
         let location = given.location(text, &|name| std::env::var(name).ok()).with_context(unusable)?;
-        let passphrase = given.passphrase().with_context(|| "--passphrase-file".to_owned())?;
+        let passphrase = passphrase_file.as_deref().map(Passphrase::from_file).transpose();
+        let passphrase = passphrase.with_context(|| "--passphrase-file".to_owned())?;
         let shared = SharedFiles::open(&location.destination);
         Ok(Self { text: text.to_owned(), location, passphrase, file: None, shared })
     }
