@@ -126,8 +126,10 @@ fn evaluate(status: &Status, args: &HealthArgs) -> (u8, String) {
 }
 
 fn headline(code: u8, causes: &[&Problem], status: &Status) -> String {
+    let is_of_manifest = |problem: &Problem| problem.reason == Trouble::ManifestNotApplied.reason();
     let pods = |has_invalid_settings: bool| {
-        let pods = causes.iter().filter(|problem| problem.object.kind != "Release");
+        let pods =
+            causes.iter().filter(|problem| problem.object.kind != "Release" && !is_of_manifest(problem));
         let chosen = pods.filter(|problem| (problem.reason == "InvalidSettings") == has_invalid_settings);
         let name = |problem: &&Problem| {
             if problem.object.kind == "Pod" { problem.object.path() } else { problem.message.clone() }
@@ -148,6 +150,9 @@ fn headline(code: u8, causes: &[&Problem], status: &Status) -> String {
         }
         (PODS_NOT_READY, Some(names), _) => format!("pods are not ready: {names}"),
         (PODS_NOT_READY, None, Some(names)) => format!("pods have invalid settings: {names}"),
+        (PODS_NOT_READY, None, None) if causes.iter().copied().any(is_of_manifest) => {
+            "a file of manifests cannot be applied".to_owned()
+        }
         (PODS_NOT_READY, None, None) => "the workloads of a release are not ready".to_owned(),
         (HAS_PROBLEMS, ..) => "this machine works, but there are problems".to_owned(),
         _ => {
@@ -199,5 +204,8 @@ mod tests {
             let status = Status { list, ..Status::default() };
             assert_eq!(evaluate(&status, &args).0, code, "{options}: {status:?}");
         }
+        let manifest = own(Trouble::ManifestNotApplied);
+        let headline = headline(PODS_NOT_READY, &[&manifest], &Status::default());
+        assert_eq!(headline, "a file of manifests cannot be applied");
     }
 }
