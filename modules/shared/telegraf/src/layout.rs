@@ -105,5 +105,8 @@ fn fraction(layout: &str) -> Option<&str> {
     let digits = layout.strip_prefix(['.', ','])?;
     let digit = digits.chars().next().filter(|digit| "09".contains(*digit))?;
     let rest = digits.trim_start_matches(digit);
-    layout.strip_suffix(rest).filter(|_| !rest.starts_with(|next: char| next.is_ascii_digit()))
+    if rest.starts_with(|next: char| next.is_ascii_digit()) {
+        return None;
+    }
+    layout.strip_suffix(rest)
 }
