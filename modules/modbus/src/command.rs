@@ -149,6 +149,18 @@ mod tests {
     }
 
     #[test]
+    fn a_value_is_written_to_its_last_digit() {
+        let map = r#"holding_registers = [
+            { name = "a", byte_order = "ABCDEFGH", data_type = "FLOAT64-IEEE", scale = 1.0, address = [0, 1, 2, 3], writable = true }]"#;
+        let device = devices(map).remove(0);
+        // The quick way to parse a number gives 51.24817837550541.
+        let command = Command::parse("m/1", "a", &Message::new("t", "51.248178375505404"));
+        let write = super::check(&command, &device, 0, &mut Seen::default(), NOW).unwrap();
+        let Content::Request(request) = write.content else { panic!("the write is no request") };
+        assert_eq!(request.pdu()[6..], 51.248_178_375_505_404_f64.to_be_bytes());
+    }
+
+    #[test]
     fn retained_commands_are_refused_and_the_inputs_options_apply() {
         let (plain, seen) = (Message::new("t", "0.1"), &mut Seen::default());
         assert!(
