@@ -461,6 +461,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_missing_passphrase_file_is_reported_under_the_commands_own_option() {
+        let result = SnapshotRef::new("file", &S3Args::default(), Some("/nowhere/p".into()));
+        let message = sampan_util::error::chain(&result.err().unwrap());
+        assert_eq!(message, "--passphrase-file: /nowhere/p does not exist");
+    }
+
+    #[test]
     fn options_about_s3_are_never_ignored() {
         let bucket = S3Args { snapshot_s3_bucket: Some("b".into()), ..S3Args::default() };
         let region = S3Args { snapshot_s3_region: Some("r".into()), ..S3Args::default() };
